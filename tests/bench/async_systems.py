@@ -1,6 +1,6 @@
 """The systems that `bench_async` compares, and how to start each of them.
 
-The `old-` systems are release 0.5.0, extracted from the git history and run with the installed dependencies.
+The `old-` systems are the previous release, extracted from the git history and run with the installed dependencies.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from tests.bench.bench_deployed import CALLER, is_running, open_servers, run_bat
 from tests.bench.members import descendants
 from tests.bench.rounds import TWIN
 from tests.bench.trees import python_of, tree_of, version_check
-from tests.compatibility.releases import V0_5_0
+from tests.compatibility.releases import PREVIOUS
 from tests.support.waiting import until_sync
 
 
@@ -35,16 +35,16 @@ class System(NamedTuple):
 
 SYSTEMS: Final = {
     "library": System("Library", async_workloads.ASYNC),
-    "old-library": System(f"Library at {V0_5_0}", async_workloads.ASYNC, release=V0_5_0),
+    "old-library": System(f"Library at {PREVIOUS}", async_workloads.ASYNC, release=PREVIOUS),
     "deployed": System("Deployed", async_workloads.ASYNC, has_server=True),
-    "old-deployed": System(f"Deployed at {V0_5_0}", async_workloads.ASYNC, has_server=True, release=V0_5_0),
+    "old-deployed": System(f"Deployed at {PREVIOUS}", async_workloads.ASYNC, has_server=True, release=PREVIOUS),
     "restate": System("Restate", async_workloads.RESTATE, "restate"),
     "app": System("App", async_workloads.APP, "app", has_server=True),
-    "old-app": System(f"App at {V0_5_0}", async_workloads.APP, "app", has_server=True, release=V0_5_0),
+    "old-app": System(f"App at {PREVIOUS}", async_workloads.APP, "app", has_server=True, release=PREVIOUS),
     "local-app": System("Local app", async_workloads.APP, "app"),
     "dbos": System("DBOS", async_workloads.DBOS, "dbos"),
     "dag": System("DAG", async_workloads.DAG),
-    "old-dag": System(f"DAG at {V0_5_0}", async_workloads.DAG, release=V0_5_0),
+    "old-dag": System(f"DAG at {PREVIOUS}", async_workloads.DAG, release=PREVIOUS),
 }
 """In the order of their turns, so that systems that are compared run close together."""
 

@@ -1,4 +1,4 @@
-"""The cost of recording the files of steps, compared with release 0.5.0: `python -m tests.bench footprints`.
+"""The cost of recording the files of steps, beside the previous release: `python -m tests.bench footprints`.
 
 Both trees run the same `graft run` in turn, each in its own directory, after two runs that fill the caches. The figures
 are the medians of the ratios of whole commands. `python -m tests.bench.bench_footprints TEXT` runs only the flows
@@ -15,7 +15,7 @@ from pathlib import Path
 
 from graft.worker.cache.digests import SETTLED_NS
 from tests.bench.bench_shell_steps import spent
-from tests.compatibility.releases import V0_5_0, check_out
+from tests.compatibility.releases import PREVIOUS, check_out
 
 ROUNDS = 7
 ROOT = Path(__file__).parents[2]
@@ -49,7 +49,7 @@ def prepare(directory, flow, large):
 def main():
     with tempfile.TemporaryDirectory() as name:
         scratch = Path(name)
-        check_out(V0_5_0, scratch / "previous")
+        check_out(PREVIOUS, scratch / "previous")
         trees = (scratch / "previous", ROOT)
         with open(scratch / "large", "wb") as large:
             large.truncate(1 << 30)

@@ -1,4 +1,4 @@
-"""The cost of starting work, compared with release 0.5.0 and with other task queues, and its targets.
+"""The cost of starting work, compared with the previous release and with other task queues, and its targets.
 
     python -m tests.bench.bench_starts [--workloads jobs,many,first,command,app,library,dag] [--rounds 3]
 
@@ -44,7 +44,7 @@ from tests.bench.rounds import (
     twin_spread,
 )
 from tests.bench.trees import python_of
-from tests.compatibility.releases import V0_5_0
+from tests.compatibility.releases import PREVIOUS
 
 VERSIONS: Final = ("old", f"{TWIN}graft", "graft")
 PEERS: Final = ("dbos", "celery", "procrastinate")
@@ -96,9 +96,9 @@ def compare_jobs(options: argparse.Namespace) -> Iterator[Comparison]:
     costs = take_turns(samplers, options.rounds)
     bench_tasks.print_table(costs, TITLES)
     if has_jobs:
-        yield Comparison(f"Enqueue, over {V0_5_0}", costs[ENQUEUE], 1.5)
-        yield Comparison(f"Drain, over {V0_5_0}", costs[DRAIN])
-        yield Comparison(f"CPU per job, over {V0_5_0}", costs[CPU])
+        yield Comparison(f"Enqueue, over {PREVIOUS}", costs[ENQUEUE])
+        yield Comparison(f"Drain, over {PREVIOUS}", costs[DRAIN])
+        yield Comparison(f"CPU per job, over {PREVIOUS}", costs[CPU])
     for peer in peers:
         yield Comparison(f"Enqueue, over {TITLES[peer]}", costs[ENQUEUE], 1 if peer == "dbos" else None, peer)
         yield Comparison(f"Drain, over {TITLES[peer]}", costs[DRAIN], None, peer)
@@ -123,9 +123,9 @@ def measure_first(system: System) -> Sample:
 def compare_first(options: argparse.Namespace) -> Iterator[Comparison]:
     costs = take_turns({name: partial(measure_first, SYSTEMS[name]) for name in VERSIONS}, options.rounds)
     bench_tasks.print_table(costs, TITLES)
-    yield Comparison(f"First enqueue, over {V0_5_0}", costs[FIRST], 5)
-    yield Comparison(f"Import and definition, over {V0_5_0}", costs[IMPORT])
-    yield Comparison(f"Both together, over {V0_5_0}", costs[BOTH])
+    yield Comparison(f"First enqueue, over {PREVIOUS}", costs[FIRST])
+    yield Comparison(f"Import and definition, over {PREVIOUS}", costs[IMPORT])
+    yield Comparison(f"Both together, over {PREVIOUS}", costs[BOTH])
 
 
 def measure_command(release: str) -> Sample:
@@ -146,7 +146,7 @@ def measure_command(release: str) -> Sample:
 def compare_command(options: argparse.Namespace) -> Iterator[Comparison]:
     costs = take_turns({name: partial(measure_command, SYSTEMS[name].release) for name in VERSIONS}, options.rounds)
     bench_tasks.print_table(costs, TITLES)
-    yield Comparison(f"One-step `graft run`, over {V0_5_0}", costs[COMMAND], 1.2)
+    yield Comparison(f"One-step `graft run`, over {PREVIOUS}", costs[COMMAND])
 
 
 def compare_flows(name: str, options: argparse.Namespace) -> Iterator[Comparison]:
@@ -155,8 +155,7 @@ def compare_flows(name: str, options: argparse.Namespace) -> Iterator[Comparison
     seconds = bench_async.time_workloads(FLOWS[name], names, options.rounds)
     bench_async.print_figures(seconds, names)
     for workload, rounds in seconds.items():
-        target = 1.3 if name == "app" and workload is SHORT_RUN else 1
-        yield Comparison(f"{workload.title} ({name}), over {V0_5_0}", rounds, target, old, name, control=name)
+        yield Comparison(f"{workload.title} ({name}), over {PREVIOUS}", rounds, 1, old, name, control=name)
 
 
 def main() -> None:

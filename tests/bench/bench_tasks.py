@@ -4,7 +4,7 @@ A sample starts an empty server. One caller enqueues the jobs one after another,
 drain lasts from its first job until the server has recorded the last outcome, so it excludes the worker's start-up. The
 CPU time is that of the caller, the server and the worker in both phases. Every job must run once and succeed.
 
-An identical twin of Graft is the control, and `old` is release 0.5.0.
+An identical twin of Graft is the control, and `old` is the previous release.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ from tests.bench.rounds import (
 )
 from tests.bench.trees import python_of, version_check
 from tests.chaos.fleet import free_port
-from tests.compatibility.releases import V0_5_0
+from tests.compatibility.releases import PREVIOUS
 from tests.support.postgresql import open_postgresql
 from tests.support.programs import find_program
 from tests.support.waiting import pause_sync, until_sync
@@ -95,7 +95,9 @@ _GRAFT: Final = System("Graft", task_workloads.GRAFT, open_graft, _GRAFT_WORKER,
 _CORES: Final = os.cpu_count() or 1
 
 SYSTEMS: Final = {
-    "old": _GRAFT._replace(title=f"Graft at {V0_5_0}", open_server=partial(open_graft, release=V0_5_0), release=V0_5_0),
+    "old": _GRAFT._replace(
+        title=f"Graft at {PREVIOUS}", open_server=partial(open_graft, release=PREVIOUS), release=PREVIOUS
+    ),
     f"{TWIN}graft": _GRAFT._replace(title="Graft, twin"),
     "graft": _GRAFT,
     "dbos": System("DBOS, PostgreSQL", task_workloads.DBOS, open_database, _SERVE, 32, "dbos"),
