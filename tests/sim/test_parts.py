@@ -12,12 +12,12 @@ from graft.interfaces import Change
 from graft.sim.heap import Heap
 from graft.sim.network import PARTITION_SHAPES, Rates, both_ways
 from graft.sim.rng import SplitMix
-from graft.sim.trace import Trace
 from tests.sim.traces import first_divergence
 from tests.simulators.clocks import MemberClock
 from tests.simulators.raft.network import RaftNetwork
 from tests.simulators.raft.registers import ANSWERS, REGISTERS, RegisterCommand, Registers, decode
 from tests.support.matrices import sampled
+from tests.support.traces import RetainingTrace
 
 
 def test_simultaneous_events_keep_their_order() -> None:
@@ -237,11 +237,11 @@ def test_malformed_command_is_rejected() -> None:
 def test_trace_hash_depends_on_its_records() -> None:
     digests = set()
     for changed in (None, 700, 999):
-        trace = Trace(keep=None)
+        trace = RetainingTrace()
         for number in range(1000):
             trace.add((number, "x" if number != changed else "y", None))
         digests.add(trace.hexdigest())
-        assert trace.count == len(trace.records()) == 1000
+        assert len(trace.records()) == 1000
     assert len(digests) == 3
 
 

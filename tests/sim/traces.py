@@ -24,9 +24,10 @@ from graft.engine.commands import AttemptSettled, Command
 from graft.sim.flow.sweep import FlowSimulator
 from graft.sim.flow.world import FlowWorld, quiet_members
 from graft.sim.tiers import CORE, FULL
-from graft.sim.trace import Record, Trace
+from graft.sim.trace import Record
 from graft.testing.simulation import TestedFlow
 from tests.sim.sweep import example_flows
+from tests.support.traces import RetainingTrace
 
 ME: Final = ("-m", "tests.sim.traces")
 
@@ -97,7 +98,7 @@ def hashes(flows: Sequence[str], counts: dict[str, int]) -> Iterator[str]:
 def records(flow: str, tier: str, seed: int) -> list[Any]:
     """Return the full trace of a run, including step results."""
     sim = simulator(flow, tier)
-    world, trace = FlowWorld(sim.scenario, sim.trial(seed)), Trace(keep=None)
+    world, trace = FlowWorld(sim.scenario, sim.trial(seed)), RetainingTrace()
     world.cluster.trace, on_applied = trace, world.cluster.applied
 
     def note(index: int, command: Command, applied: Applied) -> None:

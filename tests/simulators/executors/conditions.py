@@ -10,7 +10,7 @@ import trio
 
 from graft.executors.interface import Unavailable
 from graft.sim.rng import stream
-from graft.sim.trace import Trace
+from tests.support.traces import RetainingTrace
 
 T = TypeVar("T")
 
@@ -48,7 +48,7 @@ class Conditions:
 
     def __init__(self, seed: int, rates: Mapping[str, int]) -> None:
         self.rng, self.rates = stream(seed, "conditions"), dict(rates)
-        self.fired, self.trace = Counter[str](), Trace(keep=None)
+        self.fired, self.trace = Counter[str](), RetainingTrace()
         self.down_until = {"engine": 0.0, "store": 0.0}
 
     def log(self, *parts: str) -> None:

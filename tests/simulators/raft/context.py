@@ -11,12 +11,12 @@ from attrs import Factory, define
 
 from graft.raft.records import Configuration
 from graft.sim.heap import Heap
-from graft.sim.trace import Trace
 from tests.simulators.raft.checks.invariants import Identity, ShadowState, SharedLedger, voter_sets
 from tests.simulators.raft.disk import MemberDisk
 from tests.simulators.raft.faults import SimulationPlan
 from tests.simulators.raft.network import RaftNetwork
 from tests.simulators.raft.registers import RegisterCommand
+from tests.support.traces import RetainingTrace
 
 
 @define(eq=False)
@@ -35,7 +35,7 @@ class SimulationContext:
     plan: SimulationPlan
     heap: Heap
     network: RaftNetwork
-    trace: Trace
+    trace: RetainingTrace
     fired: Counter[str]
     ledger: SharedLedger = Factory(SharedLedger)
     disks: dict[str, MemberDisk] = Factory(dict)

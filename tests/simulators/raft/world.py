@@ -10,7 +10,6 @@ from graft.raft.messages import AppendReply, HeartbeatReply, ReadIndexReply, Sna
 from graft.raft.records import Configuration, RaftMember, Role
 from graft.sim.heap import Heap
 from graft.sim.rng import stream
-from graft.sim.trace import Trace
 from tests.simulators.clocks import MemberClock
 from tests.simulators.raft.context import SimulationContext
 from tests.simulators.raft.faults import SimulationPlan
@@ -18,6 +17,7 @@ from tests.simulators.raft.history import Operation
 from tests.simulators.raft.member import SimulatedMember, leader_of
 from tests.simulators.raft.network import RaftNetwork
 from tests.simulators.raft.operator import Operator
+from tests.support.traces import RetainingTrace
 
 _RESPONSES = (VoteReply, AppendReply, HeartbeatReply, SnapshotReply, ReadIndexReply)
 
@@ -38,7 +38,7 @@ class World:
         self.network.rates = plan.rates
         self.regions = dict(zip(ascii_lowercase, plan.regions, strict=False))
         self.network.set_regions(self.regions)
-        self.context = SimulationContext(plan, self.heap, self.network, Trace(keep_trace), self.fired)
+        self.context = SimulationContext(plan, self.heap, self.network, RetainingTrace(keep_trace), self.fired)
         self.ledger, self.note = self.context.ledger, self.context.note
         self.history: list[Operation] = []
         self.acknowledged_ids: set[str] = set()
