@@ -36,6 +36,9 @@ def decode_parameters(route: Route, request: Request) -> dict[str, Any]:
             arguments[name] = _decode_parameter(parameter, texts)
         elif parameter.is_required:
             raise UsageError(f"the query parameter `{name}` is required", fields={name: "a value is required"})
+    if route.filters:
+        given = {field.name: arguments.pop(field.name, field.default) for field in route.filters}
+        arguments["filters"] = route.hints["filters"](**given)
     return arguments
 
 

@@ -9,6 +9,7 @@ parameters that it declares:
 ``service``           a `Service` for the caller, likewise
 ``body``              the JSON body, decoded as the annotated attrs class; or the raw body, if annotated `bytes`
 ``request_id``        an id that all repeats of an `Idempotency-Key` share, or ""; the handler must deduplicate by it
+``filters``           an attrs record, each field of which is an optional query parameter
 any other name        a path parameter if the path has ``{name}``, and otherwise a query parameter
 ====================  ==========================================================================================
 
@@ -27,7 +28,7 @@ from functools import cache, cached_property
 from typing import Annotated, Any, Final, Literal, TypeVar, get_origin, get_type_hints
 
 import trio
-from attrs import frozen
+from attrs import fields, frozen
 from msgspec import Meta
 from starlette.requests import Request
 
@@ -44,7 +45,7 @@ PUBLIC: Final = "public"
 """The `rule` of a route that requires no role."""
 MAX_BODY_BYTES: Final = 1 << 20
 JSON: Final = "application/json"
-INJECTED: Final = frozenset({"call", "reader", "service", "body", "request_id"})
+INJECTED: Final = frozenset({"call", "reader", "service", "body", "request_id", "filters"})
 
 
 @frozen
@@ -156,11 +157,18 @@ class Route:
 
     @cached_property
     def parameters(self) -> tuple[Parameter, ...]:
-        return tuple(
+        return self.filters + tuple(
             Parameter(name, "path" if f"{{{name}}}" in self.path else "query", self.hints[name], parameter.default)
             for name, parameter in inspect.signature(self.handler).parameters.items()
             if name not in INJECTED
         )
+
+    @cached_property
+    def filters(self) -> tuple[Parameter, ...]:
+        if (record := self.hints.get("filters")) is None:
+            return ()
+        types = get_type_hints(record, include_extras=True)
+        return tuple(Parameter(field.name, "query", types[field.name], field.default) for field in fields(record))
 
 
 @cache

@@ -26,7 +26,7 @@ from graft.use_cases.bulk.runner import (
 )
 from graft.use_cases.repairs.retries import FindStale, find_target, preview_on_version, retry_on_version
 from graft.web.problems import to_problem
-from graft.web.records import Cursor, RunStatus, decode_cursor, encode_cursor
+from graft.web.records import Cursor, decode_cursor, encode_cursor
 from graft.web.routes.operations import (
     ACT,
     MAX_BULK_RUNS,
@@ -42,17 +42,8 @@ from graft.web.routes.operations import (
 )
 from graft.web.routes.runs import (
     MAX_TIMESTAMP,
-    ErrorType,
-    FlowName,
-    Hooks,
-    Prefix,
-    Queue,
     RunFilters,
     RunNumber,
-    Search,
-    TenantName,
-    Timestamp,
-    Where,
     naming_parameters,
 )
 from graft.web.routing import Call, Route
@@ -274,34 +265,11 @@ async def _retry(
 async def count_retry_matching(
     call: Call,
     reader: RunReader,
-    name: FlowName = "",
-    status: RunStatus | None = None,
-    where: Where = "",
-    search: Search = "",
-    prefix: Prefix = "",
-    hooks: Hooks = False,
-    since: Timestamp | None = None,
-    until: Timestamp | None = None,
-    queue: Queue | None = None,
-    error_type: ErrorType | None = None,
-    tenant: TenantName | None = None,
+    filters: RunFilters,
     unsuccessful: Unsuccessful = False,
     cursor: Cursor = "",
 ) -> RetryMatches:
     """Count the failing runs that match the filters, up to 1000 at a time."""
-    filters = RunFilters(
-        name=name,
-        status=status,
-        where=where,
-        search=search,
-        prefix=prefix,
-        hooks=hooks,
-        since=since,
-        until=until,
-        queue=queue,
-        error_type=error_type,
-        tenant=tenant,
-    )
     async with open_version_files(reader, StaleCheck()) as find_stale:
         action = retry_action("", lambda _: find_stale, StaleCheck(), unsuccessful=unsuccessful)
         below = decode_cursor(cursor, RunNumber)

@@ -118,37 +118,14 @@ def naming_parameters() -> Iterator[None]:
 
 async def list_runs(
     reader: RunReader,
-    name: FlowName = "",
-    status: RunStatus | None = None,
-    where: Where = "",
-    search: Search = "",
-    prefix: Prefix = "",
+    filters: RunFilters,
     live: Annotated[bool, Meta(description="Match only unfinished runs.")] = False,
     parked: Annotated[bool | None, Meta(description="Match only parked runs, or if false only the others.")] = None,
-    hooks: Hooks = False,
-    since: Timestamp | None = None,
-    until: Timestamp | None = None,
-    queue: Queue | None = None,
-    error_type: ErrorType | None = None,
-    tenant: TenantName | None = None,
     sort: RunOrder = "newest",
     limit: Limit = 50,
     cursor: Cursor = "",
 ) -> RunList:
     """List or search runs. The time range includes `since` and excludes `until`."""
-    filters = RunFilters(
-        name=name,
-        status=status,
-        where=where,
-        search=search,
-        prefix=prefix,
-        hooks=hooks,
-        since=since,
-        until=until,
-        queue=queue,
-        error_type=error_type,
-        tenant=tenant,
-    )
     with naming_parameters():
         query = filters.query()
         query = evolve(query, live=query.live or live, with_params=True)
