@@ -1,8 +1,10 @@
 """The API reports what the command line does, and what is true of a data directory without a process."""
 
+import json
 import os
 
 import pytest
+import trio
 from attrs import evolve
 
 from graft.api.deployments import Deploy
@@ -15,7 +17,9 @@ from graft.use_cases.connections.location import Location
 from graft.web.auth.member import MemberAccess
 from graft.web.local import open_backend
 from graft.web.member import open_member_web
+from graft_dsl import compile_file
 from tests.member.server.harness import Field
+from tests.support.forking import graft_command
 from tests.support.servers import plan_of
 from tests.support.terminals import Program, graft_process
 from tests.support.triggers import Triggers
@@ -115,6 +119,23 @@ async def test_triggers_are_broken_while_no_process_would_fire_them(tmp_path, ca
     assert "`graft serve`" in hooked
     assert main(["flows", "show", "files", "--data", str(tmp_path / "data")]) == 0
     assert files in " ".join(capsys.readouterr().out.split())
+
+
+@pytest.mark.slow
+async def test_a_member_that_a_program_embeds_fires_triggers(tmp_path):
+    field = Field(tmp_path, ["a"])
+    (tmp_path / "f.toml").write_text("graft = 1\nnodes.a.value = 1\ntriggers = [{ file = 'in/*' }]")
+    (tmp_path / "in").mkdir()
+    flow = compile_file(tmp_path / "f.toml")
+
+    async def show():  # A process cannot open the store twice.
+        command = [*graft_command(), "flows", "show", "f", "--json", "--data", str(tmp_path / "a")]
+        return (await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)).stdout
+
+    async with field.open("a", ["a"]), field.client() as client:
+        await client.deploy(Deploy(flow.plan, str(tmp_path), triggers=flow.triggers))
+        (trigger,) = json.loads(await until(show))["triggers"]
+    assert not trigger["problem"]
 
 
 # Callers

@@ -49,7 +49,7 @@ def has_scheduler(data: str) -> bool:
 
 
 def is_served(data: str) -> bool:
-    """Return whether `graft serve` owns the data directory."""
+    """Return whether `graft serve`, or a member that a program embeds, owns the data directory."""
     return owner_command(data)[:1] == ["serve"]
 
 
