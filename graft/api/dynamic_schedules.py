@@ -18,6 +18,7 @@ from graft.plan.deployment import DYNAMIC_NAME, CatchUp, DeclaredSchedule, Overl
 from graft.plan.durations import Duration, to_seconds
 from graft.plan.python_types import Placeholder
 from graft.plan.quantities import MAX_DURATION_MS
+from graft.plan.queueing import Tenant, parse_queueing
 from graft.plan.trees import Tree
 from graft.values.json_data import to_json
 
@@ -32,7 +33,7 @@ ScheduleName = str | int | UUID
 
 
 class ScheduleKeys(TypedDict, total=False):
-    """The keys of a schedule other than `name`, as in a flow's `schedules`."""
+    """The keys of a schedule other than `name`, as in a flow's `schedules`, and the `tenant` of its runs."""
 
     cron: str | None
     every: Duration | None
@@ -42,6 +43,7 @@ class ScheduleKeys(TypedDict, total=False):
     catch_up: CatchUp | None
     jitter: Duration | None
     paused: bool | None
+    tenant: Tenant | None
 
 
 def full_name(flow: str, name: ScheduleName) -> str:
@@ -74,6 +76,7 @@ def build_dynamic(flow: str, name: ScheduleName, keys: ScheduleKeys) -> Declared
         given[f"{key}_ms"] = _milliseconds(key, given.pop(key, 0))
     given["cron"] = " ".join(given.get("cron", "").split())
     given["params"] = _params_tree(given.get("params", {}))
+    given["tenant"] = parse_queueing(tenant=given.get("tenant")).tenant
     schedule = DeclaredSchedule(full_name(flow, name), **given)
     check_dynamic(schedule)
     return schedule
@@ -109,6 +112,7 @@ def check_dynamic(schedule: DeclaredSchedule) -> bytes:
     """Return the encoded form of a valid schedule. Raises UsageError."""
     flow, _, name = schedule.name.partition(":")
     full_name(flow, name)
+    parse_queueing(tenant=schedule.tenant)
     try:
         check_schedule(schedule)
         rule = encode_schedule(schedule)

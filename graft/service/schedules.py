@@ -15,7 +15,7 @@ from graft.engine.commands import PauseSchedule, PutSchedule, RemoveSchedules, S
 from graft.engine.driver.host import Host
 from graft.engine.graph import PlanGraph
 from graft.engine.records import Schedule
-from graft.engine.registries.schedules import CHANGED
+from graft.engine.registries.schedules import CHANGED, UNDECLARED
 from graft.errors import RunConflict, UnknownFlow, UsageError
 from graft.namespaces import qualify, unqualified
 from graft.plan import Plan, plan_hash
@@ -94,6 +94,9 @@ class ScheduleOperations:
         self._schedule(name)
         command = PauseSchedule(name, not undo, format_attribution(by, reason), **self._host.stamp())
         await self._host.submitter.request(command)
+        if undo and self._schedule(name).paused == UNDECLARED:
+            hint = "it resumes when a worker of its app that has imported it connects"
+            raise RunConflict(f"{unqualified(name)} is still paused {UNDECLARED}", hint=hint)
 
     async def trigger(self, name: str, run_id: str | None = None, *, by: str = "") -> str:
         """Start a schedule's run now, unless it would overlap another. Repeating a `run_id` returns that run."""

@@ -155,6 +155,8 @@ async def test_resume_says_that_an_undeclared_schedule_stays_paused(tmp_path):
         done = await trio.run_process(command, capture_stderr=True, check=False)
         assert b"backup is still paused because no connected worker declares it" in done.stderr
         assert done.returncode == 2
+        with pytest.raises(RunConflict, match="backup is still paused"):
+            await member.client.pause_schedule("backup", undo=True)
         nursery.cancel_scope.cancel()
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from attrs import evolve
 
 from graft.engine.commands import (
     DropPlans,
@@ -31,6 +32,7 @@ from graft.engine.registries.schedules import (
 from graft.engine.replay_rules import STRICT_RULES
 from graft.plan import Concurrency, encode
 from graft.plan.deployment import DeclaredSchedule, encode_schedule, scheduled_run_id
+from graft.plan.pools import NO_LIMIT
 from tests.support.engines import EngineHarness, flow, task
 
 PLAN = flow(task("a"))
@@ -94,6 +96,55 @@ def test_queued_runs_start_in_order(driven: EngineHarness, options: dict[str, An
         started.append(key[0])
         driven.settle(key)
     assert started == [1, 2, 3]
+
+
+def limited(policy: Concurrency) -> Any:
+    return evolve(PLAN, blocks=(evolve(PLAN.root, concurrency=policy),))
+
+
+def backfill(driven: EngineHarness, at: int, **options: Any) -> str | None:
+    plan = driven.engine.state.schedules["flow"].plan
+    options |= {"schedule": "flow", "scheduled_time": at, **driven.stamp()}
+    return driven.apply(StartRun(scheduled_run_id("flow", at), plan, b"{}", **options)).refused
+
+
+@pytest.mark.parametrize("way", ["catch_up", "durable backfill", "graft backfill"])
+@pytest.mark.parametrize("options", [{"when_full": "reject"}, {"max_queue": 0}])
+def test_scheduled_runs_wait_for_a_rate_that_rejects_others(driven: EngineHarness, way: str, options: Any) -> None:
+    plan = limited(Concurrency(limit=NO_LIMIT, rate=(1, 1000), **options))
+    first = schedule(driven, plan)
+    for at in range(first, first + 3000, 1000):
+        if way == "catch_up":
+            driven.fire("flow", at, is_backfill=True)
+        else:
+            assert backfill(driven, at, backfill=int(way == "durable backfill")) is None
+    for run in (1, 2, 3):
+        assert "rate of 1/s" in driven.start(plan).refused
+        driven.settle(driven.key("a", run))
+        assert statuses(driven) == ["queued"] * (3 - run)
+        driven.reload()
+        driven.timers(1000)
+
+
+def test_a_full_limit_rejects_a_scheduled_run_despite_a_rate(driven: EngineHarness) -> None:
+    plan = limited(Concurrency(limit=1, rate=(1, 1000), when_full="reject"))
+    scheduled_time = schedule(driven, plan)
+    driven.start(plan)
+    driven.fire("flow", scheduled_time)
+    assert statuses(driven) == ["running"]
+    assert "run r has the key" in past(driven).why
+
+
+def test_a_queued_backfill_waits_for_a_key_that_another_run_holds(driven: EngineHarness) -> None:
+    plan = limited(Concurrency(limit=1, when_full="reject"))
+    schedule(driven, plan)
+    driven.start(plan)
+    assert backfill(driven, 1000, backfill=1, key="another") is None
+    assert backfill(driven, 2000, backfill=1) is None
+    driven.settle(driven.key("a", 2))
+    assert statuses(driven) == ["running", "queued"]
+    driven.settle(driven.key("a", 1))
+    assert statuses(driven) == ["running"]
 
 
 def test_full_queue_defers_next_firing(driven: EngineHarness) -> None:

@@ -27,6 +27,7 @@ from graft.engine.scheduler.key_limits import limit_of
 from graft.engine.state import Section, State
 from graft.plan import Concurrency
 from graft.plan.apps import is_same_app
+from graft.plan.deployment import decode_schedule
 from graft.statuses import DELAY_FORMAT, DELAYED, FINAL, KEY_WAIT
 
 EXISTS = "exists"  # rejection for an id in use, possibly by a duplicate of the same request
@@ -59,7 +60,7 @@ def start(s: State, run: Run, command: StartRun, overlap: Concurrency | None) ->
     if policy is not None:
         run.concurrency_key = flow_key(run.name, command.key)
     run.priority = command.priority
-    run.tenant = command.tenant
+    run.tenant = command.tenant or _tenant_of(s, command.schedule)
     run.queue = command.queue
     run.context = command.context
     run.max_parallel = command.max_parallel
@@ -91,6 +92,12 @@ def start(s: State, run: Run, command: StartRun, overlap: Concurrency | None) ->
         return
     scopes.create_root(s, run, command.params)
     _enqueue(s, run, policy)
+
+
+def _tenant_of(s: State, name: str) -> str:
+    """Return the tenant of a schedule's runs, including those that are triggered or backfilled."""
+    schedule = s.schedules.get(name)
+    return decode_schedule(schedule.rule).tenant if schedule is not None and schedule.is_dynamic else ""
 
 
 def _due_wall(s: State, command: StartRun) -> int:
@@ -165,11 +172,22 @@ def check_admission(s: State, name: str, command: StartRun, overlap: Concurrency
     policy = s.plans[command.plan].plan.root.concurrency
     if policy is None or (overlap is not None and not _schedule_is_free(s, command, overlap)):
         return None  # checked once it holds the schedule's key
-    verdict = concurrency.check_key(s, flow_key(name, command.key), policy)
+    verdict = _check_flow_key(s, flow_key(name, command.key), policy, command.schedule)
     if verdict == WAIT and (command.reused or command.excluded):
         holders = concurrency.describe_holders(s, flow_key(name, command.key))
         return f"{holders}; a run that takes results of an earlier one cannot wait"
     return None if verdict in (PROCEED, WAIT) else verdict
+
+
+def _check_flow_key(s: State, key: str, policy: Concurrency, schedule: str) -> str:
+    """Return the verdict of `check_key`, except that a rate alone only delays the run of a `schedule`.
+
+    The runs of a backfill or a catch-up follow each other at once, so a rate would reject all but the first.
+    """
+    verdict = concurrency.check_key(s, key, policy)
+    if verdict == PROCEED or not schedule or policy.rate is None:
+        return verdict
+    return WAIT if s.keys.held(key) + s.keys.count_waiting(key) < policy.limit else verdict
 
 
 def stop(s: State, run: Run, reason: str) -> None:
@@ -270,10 +288,11 @@ def _acquire_flow_key(s: State, run: Run) -> bool:
     policy = s.plans[run.plan].plan.root.concurrency
     if policy is None:
         return True
-    verdict = concurrency.check_key(s, run.concurrency_key, policy)
+    verdict = _check_flow_key(s, run.concurrency_key, policy, run.schedule)
     if verdict == PROCEED:
         _hold_flow_key(s, run)
-    elif verdict == WAIT:
+    elif verdict == WAIT or (run.backfill and s.meta.is_strict(run.no)):
+        # A backfill has already reported this time as queued, and a repeat would skip its cancelled run.
         _enqueue(s, run, policy)
     else:
         stop(s, run, verdict)

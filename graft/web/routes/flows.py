@@ -98,7 +98,7 @@ class StartFlowRequest:
     run_id: str | None = None
     alias: str | None = None
     priority: int | None = None
-    tenant: str | None = None
+    tenant: str | int | None = None
     delay: float | str | None = None
 
 

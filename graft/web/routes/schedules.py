@@ -54,6 +54,7 @@ class ScheduleRequest:
     Attributes:
         params: Constant params. Their strings are never evaluated.
         computed_params: An expression for each further param, such as `schedule.date`.
+        tenant: The tenant of its runs.
     """
 
     cron: str | None = None
@@ -65,6 +66,7 @@ class ScheduleRequest:
     catch_up: CatchUp = "none"
     jitter: float | str | None = None
     paused: bool = False
+    tenant: str | int | None = None
 
 
 @frozen

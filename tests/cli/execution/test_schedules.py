@@ -130,6 +130,33 @@ def test_backfill_runs_oldest_first(graft: Graft) -> None:
     assert Path("turns").read_text().split() == [f"2026-03-{day:02}" for day in range(1, 21)]
 
 
+def test_backfill_waits_for_the_rate_of_its_flow(graft: Graft) -> None:
+    Path("slow.toml").write_text(
+        'concurrency = { rate = "4/s", when_full = "reject" }\nschedules = [{ cron = "@daily" }]\nnodes.a.value = 1'
+    )
+    result = graft("backfill", "slow.toml", "--from", "2026-03-01", "--to", "2026-03-03", "--parallel", "2")
+    assert (result.code, result.err.count("succeeded")) == (0, 3), result.err
+
+
+def test_backfill_takes_the_name_of_a_schedule(graft: Graft) -> None:
+    Path("two.toml").write_text(
+        'schedules = [{ name = "am", cron = "0 6 * * *" }, { name = "late-pm", cron = "0 19 * * *" }]\n'
+        "nodes.a.value = 1"
+    )
+    assert graft("deploy", "two.toml").code == 0
+    day = ("--from", "2026-03-01", "--to", "2026-03-01", "--plan")
+    assert graft("backfill", "two:am", *day).out == "two:am@2026-03-01T06:00:00Z  to run\n"
+    assert graft("backfill", "two:late-pm", *day).out == "two:late-pm@2026-03-01T19:00:00Z  to run\n"
+
+    # A module's flow wins, and its errors are not mistaken for a missing schedule.
+    Path("two.py").write_text(
+        "import graft\n@graft.flow(schedules=[{'cron': '@daily'}])\ndef am():\n    graft.exec_(['true'])\n"
+    )
+    assert graft("backfill", "two:am", *day).out == "am@2026-03-01T00:00:00Z  to run\n"
+    Path("two.py").write_text("raise ValueError('broken')")
+    assert "broken" in graft("backfill", "two:pm", *day).err
+
+
 def test_server_schedule_lifecycle(graft: Graft, tmp_path: Path) -> None:
     with background_server(tmp_path / "server") as address:
         at = ("--server", address)

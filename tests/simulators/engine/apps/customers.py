@@ -42,7 +42,7 @@ def check_customers(world: AppWorld) -> None:
 def _put(world: AppWorld, name: str, rng: SplitMix) -> None:
     """Replace a schedule. A duplicate of the command arrives later, and must undo no other replacement."""
     overlap = rng.choice(get_args(Overlap))
-    rule = encode_schedule(DeclaredSchedule(name, "@daily", overlap=overlap, jitter_ms=len(world.log)))
+    rule = encode_schedule(DeclaredSchedule(name, "@daily", overlap=overlap, jitter_ms=len(world.log), tenant=name))
     command = PutSchedule(world.trial.plan.name, rule, world.customers.get(name, b""), app_base(APP, FIRST_RELEASE))
     assert world.submit(command).refused is None
     world.customers[name] = rule
@@ -71,6 +71,7 @@ def _fire(world: AppWorld, name: str, rng: SplitMix) -> None:
             world.customer_times.add((name, scheduled_at))
         if (run := state.runs.get(first_run)) is not None and run.schedule == name:
             assert run.plan == version.plan, f"{run} does not have the current code"
+            assert run.tenant == name, f"{run} does not have the tenant of its schedule"
 
     fire()
     world.call_later(rng.below(400), fire)
