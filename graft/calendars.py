@@ -61,7 +61,12 @@ def describe_cron(text: str) -> str:
     """Put a valid cron expression into words."""
     from cronsim import CronSim
 
-    return CronSim(SHORTHANDS.get(text, text), _REFERENCE_DATE).explain()
+    cron = CronSim(SHORTHANDS.get(text, text), _REFERENCE_DATE)
+    # If either day field may match, a full range matches every day. `explain` would describe only the other field.
+    if not cron.day_and and (cron.days.issuperset(range(1, 32)) or cron.weekdays.issuperset(range(8))):
+        minute, hour, _, month, _ = text.split()
+        return describe_cron(f"{minute} {hour} * {month} *")
+    return cron.explain()
 
 
 def check_zone(name: str) -> None:

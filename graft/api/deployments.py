@@ -117,6 +117,7 @@ class DeploymentSummary:
     Attributes:
         version: The number of the current version.
         activated_at: When that version was deployed or rolled back to. `note` has the user and the reason.
+        schedule_count: The declared schedules. In a list of flows, it includes those that programs have created.
         app: The app that the flow belongs to, if any. `release` is the release that registered this version.
     """
 
@@ -173,13 +174,14 @@ class MomentView:
     Attributes:
         at: The scheduled time, as Unix time in milliseconds.
         run_id: The run that was started, or "" if none was. `why` has the explanation.
-        missed: The number of scheduled times that were skipped along with it.
+        missed: The number of scheduled times that were skipped along with it. `missed_before` never includes itself.
     """
 
     at: int
     run_id: str = ""
     why: str = ""
     missed: int = 0
+    missed_before: int = 0
 
 
 @frozen
@@ -189,7 +191,7 @@ class ScheduleView:
     Attributes:
         cron: A cron expression in the time zone `tz`. An interval schedule has `every_ms` instead.
         paused: Who paused it and why, or "" if it is active.
-        next_at: The next scheduled time, or None while it is paused.
+        next_at: The next scheduled time, or None while it is paused or has a `problem`, which says why it cannot start.
         past: The most recent scheduled times, oldest first.
         due_at: The oldest scheduled time that has not been handled. It is in the past if the schedule is late.
         description: The cron expression in words.
@@ -220,6 +222,7 @@ class ScheduleView:
     app: str = ""
     params: dict[str, Any] = field(factory=dict, hash=False)
     rule: str = field(default="", repr=False)
+    problem: str = ""
 
     @property
     def local_name(self) -> str:

@@ -9,8 +9,11 @@ from attrs import evolve
 
 from graft.api.deployments import Deploy
 from graft.api.starts import Start
+from graft.calendars import describe_cron
 from graft.cli import main
 from graft.config.settings import WebSettings
+from graft.engine.driver.scheduler import MISSED, NOT_DEPLOYED
+from graft.engine.records import ScheduleFiring
 from graft.errors import UsageError
 from graft.member.server.process import open_member_process
 from graft.use_cases.connections.location import Location
@@ -51,6 +54,75 @@ async def test_a_killed_run_needs_a_resume_and_is_not_running(tmp_path):
         (queue,) = (await read(viewer, "/queues"))["items"]
     assert (overview["running_count"], queue["running"], queue["waiting"]) == (0, 0, 1)
     assert [run["run_id"] for run in overview["interrupted"]] == ["r"]
+
+
+async def test_only_a_run_with_a_running_step_is_running(api):
+    for run_id, action in (("sleeps", "sleep = '1h'"), ("works", "run = 'sleep 600'")):
+        await api.service.start_run(Start(api.compile(f"nodes.a.{action}").plan, {}, api.base, run_id))
+
+    async def running():
+        return (await api.read("/queues"))["items"][0]["running"]
+
+    await until(running)
+    overview = await api.read("/overview")
+    await api.post_ok("/runs/works/cancel")
+    assert (overview["running_count"], [run["run_id"] for run in overview["running"]]) == (1, ["works"])
+
+
+# Schedules
+
+
+def printed(capsys, directory, *arguments):
+    assert main([*arguments, "--data", str(directory / "data")]) == 0
+    return " ".join(capsys.readouterr().out.split())
+
+
+async def put_schedule(api, name):
+    (await api.put(f"/schedules/{name}", json={"cron": "0 6 1 1 *"})).raise_for_status()
+
+
+async def test_a_schedule_that_cannot_start_says_why_and_has_no_next_run(tmp_path, capsys):
+    async with open_api(tmp_path) as api:
+        await deploy(api, "nodes.a.value = 1")
+        await put_schedule(api, "f:acme")
+        await deploy(api, "params.region.type = 'string'\nnodes.a.value = 1")
+        schedule, overview = await api.read("/schedules/f:acme"), await api.read("/overview")
+    assert (schedule["next_at"], overview["upcoming"], overview["needs_input"]) == (None, [], [])
+    assert "`region` is missing" in schedule["problem"]
+    assert schedule["problem"] in overview["invalid_schedules"][0]["ask"]
+    assert schedule["problem"] in printed(capsys, tmp_path, "schedule", "show", "f:acme")
+    assert "cannot start" in printed(capsys, tmp_path, "schedule", "ls")
+
+
+async def test_the_list_of_flows_counts_the_schedules_of_programs(tmp_path, capsys):
+    async with open_api(tmp_path) as api:
+        await deploy(api, "nodes.a.value = 1")
+        for name in ("f:acme", "f:globex"):
+            await put_schedule(api, name)
+    assert json.loads(printed(capsys, tmp_path, "flows", "--json"))["schedule_count"] == 2
+
+
+@pytest.mark.parametrize(
+    ("run_id", "why", "missed", "before"),
+    [("", NOT_DEPLOYED, 1, 0), ("", MISSED, 3, 2), ("r", "", 2, 2), ("", "skipped: r is still running", 1, 1)],
+)
+async def test_a_scheduled_time_is_not_among_those_missed_before_it(api, run_id, why, missed, before):
+    await api.schedule(DAILY + "nodes.a.value = 1")
+    api.engine.host.engine.state.schedules["f"].past = (ScheduleFiring(1000, run_id, why, missed),)
+    assert (await api.read("/schedules"))["items"][0]["past"][0]["missed_before"] == before
+
+
+@pytest.mark.parametrize(
+    ("cron", "words"),
+    [
+        ("0 0 1-31 * 1", "At 00:00 every day"),
+        ("0 0 1 2 0-7", "At 00:00 every day in February"),
+        ("0 0 * * 1", "At 00:00 on Monday"),
+        ("0 0 1 * *", "At 00:00 on the first day of every month"),
+    ],
+)
+def test_a_cron_expression_with_two_day_fields_is_described_as_it_fires(cron, words):
+    assert describe_cron(cron) == words
 
 
 # Triggers
@@ -279,3 +351,10 @@ async def test_a_run_reports_the_nodes_that_it_runs_up_to(api):
     plan = api.compile("nodes.a.value = 1\nnodes.b = { needs = ['a'], value = 2 }").plan
     await api.service.start_run(Start(evolve(plan, up_to=("a",)), run_id="r"))
     assert (await api.read("/runs/r"))["up_to"] == ["a"]
+
+
+async def test_an_approval_with_the_default_name_is_named_once(tmp_path, capsys):
+    async with open_api(tmp_path) as api:
+        await api.run("nodes.approval = { wait = 'approval', ask = 'Ship?' }")
+    listed = printed(capsys, tmp_path, "runs", "--waiting")
+    assert (listed.count("approval: "), listed.endswith("Ship?")) == (1, True)

@@ -24,11 +24,7 @@ async def test_overview(api, monkeypatch):
         ("fixed0", 1),
         ("broken3", 3),
     ]
-    assert [[row["run_id"] for row in overview[key]] for key in ("running", "waiting", "late")] == [
-        ["slow"],
-        ["asks"],
-        [],
-    ]
+    assert [[row["run_id"] for row in overview[key]] for key in ("running", "waiting", "late")] == [[], ["asks"], []]
     monkeypatch.setattr("graft.web.routes.overview.now_ms", lambda: now_ms() + 2 * 86_400_000)
     monkeypatch.setattr("graft.web.routes.overview.MAX_ROWS", 2)
     late = (await api.read("/overview", statuses="false"))["late"]

@@ -56,7 +56,7 @@ def _describe(trigger: Trigger, pending: int) -> TriggerView:
     )
 
 
-def deployment_summary(view: StateView, deployment: Deployment) -> DeploymentSummary:
+def deployment_summary(view: StateView, deployment: Deployment, dynamic_schedules: int = 0) -> DeploymentSummary:
     version = deployment.current
     app, release = split_app_base(version.base) or ("", "")
     return DeploymentSummary(
@@ -65,7 +65,7 @@ def deployment_summary(view: StateView, deployment: Deployment) -> DeploymentSum
         version.number,
         deployment.activated_at,
         deployment.note,
-        len(version.schedules),
+        len(version.schedules) + dynamic_schedules,
         len(version.triggers),
         app,
         release,

@@ -17,11 +17,11 @@ from graft.api.deployments import MomentView, ScheduleQuery, ScheduleView
 from graft.api.dynamic_schedules import describe_rule, schedule_problem
 from graft.api.runs import InboxItem
 from graft.calendars import next_start
+from graft.engine.driver.scheduler import NOT_DEPLOYED
 from graft.engine.driver.state.view import StateView
-from graft.engine.records import Schedule
+from graft.engine.records import Deployment, Schedule, ScheduleFiring
 from graft.formatting import counted, join_names
 from graft.namespaces import belongs_to, unqualified
-from graft.plan import Plan
 from graft.plan.deployment import MAX_SCHEDULES, decode_schedule
 from graft.plan.flow_paths import flow_path
 from graft.utilities.caches import LruCache
@@ -55,16 +55,36 @@ def _due_order(schedule: Schedule) -> tuple[float, str]:
     return math.inf if start is None else start, schedule.name
 
 
-def schedule_view(schedule: Schedule, plan: Plan | None, now: int) -> ScheduleView:
-    """Describe a schedule, with its next time after `now` (wall ms). `plan` is its own, if it has one."""
+def schedule_view(view: StateView, schedule: Schedule, now: int) -> ScheduleView:
+    """Describe a schedule, with its next time after `now` (wall ms)."""
+    described = describe_rule(schedule.rule, schedule.base, schedule.paused, schedule.last_time, now)
+    graph = view.plan(schedule.plan)
+    problem = _problem(view, schedule, view.deployment(schedule.flow)) if schedule.is_dynamic else ""
     return evolve(
-        describe_rule(schedule.rule, schedule.base, schedule.paused, schedule.last_time, now),
+        described,
         name=schedule.name,
         flow=schedule.flow,
-        past=tuple(MomentView(firing.moment, firing.run_id, firing.why, firing.missed) for firing in schedule.past),
-        flow_path="" if plan is None else flow_path(plan),
+        next_at=None if problem else described.next_at,
+        past=tuple(map(_moment_view, schedule.past)),
+        flow_path="" if graph is None else flow_path(graph.plan),
         is_dynamic=schedule.is_dynamic,
+        problem=problem,
     )
+
+
+def _moment_view(firing: ScheduleFiring) -> MomentView:
+    includes_itself = firing.missed > 0 and firing.why.startswith(("missed: ", NOT_DEPLOYED))
+    return MomentView(firing.moment, firing.run_id, firing.why, firing.missed, firing.missed - includes_itself)
+
+
+def _problem(view: StateView, schedule: Schedule, deployment: Deployment | None) -> str:
+    """Return why a dynamic schedule cannot start the current version of its flow, or ""."""
+    plan_hash, _ = schedule.target(deployment)
+    key = schedule.rule, plan_hash
+    if (problem := _problems.get(key)) is None:
+        plan = None if (graph := view.plan(plan_hash)) is None else graph.plan
+        problem = _problems.put(key, schedule_problem(decode_schedule(schedule.rule), plan, schedule.last_time))
+    return problem
 
 
 def invalid_schedules(view: StateView, schedules: Iterable[Schedule]) -> Iterator[InboxItem]:
@@ -75,18 +95,12 @@ def invalid_schedules(view: StateView, schedules: Iterable[Schedule]) -> Iterato
             by_flow[schedule.flow].append(schedule)
     for flow, group in by_flow.items():
         deployment = view.deployment(flow)
-        graph = None if deployment is None else view.plan(deployment.current.plan)
         rules = () if deployment is None else deployment.current.schedules
         declared = {decode_schedule(rule).name for rule in rules}
         names = defaultdict[str, list[str]](list)
         for schedule in group:
-            key = schedule.rule, "" if graph is None else graph.hash
-            problem = _problems.get(key)
-            if problem is None:
-                plan = None if graph is None else graph.plan
-                problem = _problems.put(key, schedule_problem(decode_schedule(schedule.rule), plan, schedule.last_time))
             name = unqualified(schedule.name)
-            if problem or name in declared:
+            if (problem := _problem(view, schedule, deployment)) or name in declared:
                 names[problem or _SHADOWS].append(name)
         if names:
             affected = sorted(name for same in names.values() for name in same)

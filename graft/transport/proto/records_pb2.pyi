@@ -1238,7 +1238,7 @@ class ArtifactView(_message.Message):
     def __init__(self, path: _Optional[str] = ..., name: _Optional[str] = ..., size: _Optional[int] = ..., sha256: _Optional[str] = ..., mode: _Optional[int] = ...) -> None: ...
 
 class ScheduleView(_message.Message):
-    __slots__ = ("name", "flow", "cron", "tz", "every_ms", "overlap", "catch_up", "jitter_ms", "paused", "next_at", "past", "due_at", "description", "flow_path", "is_dynamic", "app", "params", "rule")
+    __slots__ = ("name", "flow", "cron", "tz", "every_ms", "overlap", "catch_up", "jitter_ms", "paused", "next_at", "past", "due_at", "description", "flow_path", "is_dynamic", "app", "params", "rule", "problem")
     NAME_FIELD_NUMBER: _ClassVar[int]
     FLOW_FIELD_NUMBER: _ClassVar[int]
     CRON_FIELD_NUMBER: _ClassVar[int]
@@ -1257,6 +1257,7 @@ class ScheduleView(_message.Message):
     APP_FIELD_NUMBER: _ClassVar[int]
     PARAMS_FIELD_NUMBER: _ClassVar[int]
     RULE_FIELD_NUMBER: _ClassVar[int]
+    PROBLEM_FIELD_NUMBER: _ClassVar[int]
     name: str
     flow: str
     cron: str
@@ -1275,7 +1276,8 @@ class ScheduleView(_message.Message):
     app: str
     params: bytes
     rule: str
-    def __init__(self, name: _Optional[str] = ..., flow: _Optional[str] = ..., cron: _Optional[str] = ..., tz: _Optional[str] = ..., every_ms: _Optional[int] = ..., overlap: _Optional[str] = ..., catch_up: _Optional[str] = ..., jitter_ms: _Optional[int] = ..., paused: _Optional[str] = ..., next_at: _Optional[int] = ..., past: _Optional[_Iterable[_Union[MomentView, _Mapping]]] = ..., due_at: _Optional[int] = ..., description: _Optional[str] = ..., flow_path: _Optional[str] = ..., is_dynamic: bool = ..., app: _Optional[str] = ..., params: _Optional[bytes] = ..., rule: _Optional[str] = ...) -> None: ...
+    problem: str
+    def __init__(self, name: _Optional[str] = ..., flow: _Optional[str] = ..., cron: _Optional[str] = ..., tz: _Optional[str] = ..., every_ms: _Optional[int] = ..., overlap: _Optional[str] = ..., catch_up: _Optional[str] = ..., jitter_ms: _Optional[int] = ..., paused: _Optional[str] = ..., next_at: _Optional[int] = ..., past: _Optional[_Iterable[_Union[MomentView, _Mapping]]] = ..., due_at: _Optional[int] = ..., description: _Optional[str] = ..., flow_path: _Optional[str] = ..., is_dynamic: bool = ..., app: _Optional[str] = ..., params: _Optional[bytes] = ..., rule: _Optional[str] = ..., problem: _Optional[str] = ...) -> None: ...
 
 class ScheduleQuery(_message.Message):
     __slots__ = ("name", "search", "after", "limit", "by_urgency")
@@ -1292,16 +1294,18 @@ class ScheduleQuery(_message.Message):
     def __init__(self, name: _Optional[str] = ..., search: _Optional[str] = ..., after: _Optional[str] = ..., limit: _Optional[int] = ..., by_urgency: bool = ...) -> None: ...
 
 class MomentView(_message.Message):
-    __slots__ = ("at", "run_id", "why", "missed")
+    __slots__ = ("at", "run_id", "why", "missed", "missed_before")
     AT_FIELD_NUMBER: _ClassVar[int]
     RUN_ID_FIELD_NUMBER: _ClassVar[int]
     WHY_FIELD_NUMBER: _ClassVar[int]
     MISSED_FIELD_NUMBER: _ClassVar[int]
+    MISSED_BEFORE_FIELD_NUMBER: _ClassVar[int]
     at: int
     run_id: str
     why: str
     missed: int
-    def __init__(self, at: _Optional[int] = ..., run_id: _Optional[str] = ..., why: _Optional[str] = ..., missed: _Optional[int] = ...) -> None: ...
+    missed_before: int
+    def __init__(self, at: _Optional[int] = ..., run_id: _Optional[str] = ..., why: _Optional[str] = ..., missed: _Optional[int] = ..., missed_before: _Optional[int] = ...) -> None: ...
 
 class DeploymentSummary(_message.Message):
     __slots__ = ("name", "doc", "version", "activated_at", "note", "schedule_count", "trigger_count", "app", "release")

@@ -55,13 +55,6 @@ class LateItem:
     schedule: str | None = None
 
 
-def _by_flow(runs: Iterable[RunSummary]) -> dict[str, list[RunSummary]]:
-    flows = defaultdict(list)
-    for run in runs:
-        flows[run.name].append(run)
-    return flows
-
-
 async def flow_failures(reader: RunReader, name: str) -> list[RunSummary]:
     """Return up to `SCANNED_RUNS` failing runs of a flow (`graft.service.queries.failures`), latest first."""
     async with aclosing(reader.find(RunQuery(name=name, where=FAILING), SCANNED_RUNS)) as runs:
@@ -137,11 +130,11 @@ def describe_missing_workers(app: AppView) -> str:
 
 def slow_runs(live: Iterable[RunSummary], recent: Iterable[RunSummary], now: int) -> Iterator[LateItem]:
     """Yield the running runs that are much slower than the median of their flow's recent successes."""
-    usual_ms = {
-        name: max(1, int(median(run.took_ms(now) for run in runs)))
-        for name, runs in _by_flow(run for run in recent if run.status == "succeeded").items()
-        if len(runs) >= MIN_SAMPLES
-    }
+    durations = defaultdict[str, list[int]](list)
+    for run in recent:
+        if run.status == "succeeded":
+            durations[run.name].append(run.took_ms(now))
+    usual_ms = {name: max(1, int(median(times))) for name, times in durations.items() if len(times) >= MIN_SAMPLES}
     for run in live:
         usual, took = usual_ms.get(run.name), run.took_ms(now)
         if usual and run.label == "running" and took > max(SLOW_FACTOR * usual, usual + GRACE_MS):

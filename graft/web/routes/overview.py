@@ -35,6 +35,7 @@ from graft.web.routing import Route
 MAX_ROWS: Final = 20
 MAX_LIVE_RUNS: Final = 100  # With more, the counts come from the member.
 MAX_RUNS_PER_FLOW: Final = 5
+LISTED_SEPARATELY: Final = ("no_worker", "trigger", "invalid_schedule")  # kinds of inbox items
 
 
 @frozen
@@ -74,9 +75,9 @@ class Overview:
         waiting: The items of the inbox, which has at most 1000.
         parked: The runs that their code cannot continue.
         interrupted: The runs whose process has exited, so that they need a resume.
-        needs_input: The part of `waiting` that is not in `parked`, `no_worker` or `broken_triggers`.
+        needs_input: The part of `waiting` that no other list covers.
         is_clear: True if nothing is failing, parked, broken, waiting, interrupted or late.
-        running: The unfinished runs that are neither queued nor blocked.
+        running: The runs that have a running step, unless they are paused.
         upcoming: The schedules that are due next.
         statuses: The number of runs by status, among the latest 1000. It is empty with `statuses=false`.
     """
@@ -102,6 +103,7 @@ class Overview:
     needs_input_count: int
     interrupted: list[RunRow]
     interrupted_count: int
+    invalid_schedules: list[InboxItem]
     is_clear: bool
 
 
@@ -162,14 +164,13 @@ async def get_overview(
     schedules, now = await reader.schedules("", URGENT_SCHEDULES), now_ms()
     # The latest runs also provide the usual durations.
     may_be_slow = any(run.label == "running" and run.took_ms(now) > GRACE_MS for run in live)
-    needs_scan = statuses or may_be_slow
-    recent = (await reader.find_page(RunQuery(), SCANNED_RUNS if needs_scan else MAX_ROWS)).runs
+    recent = (await reader.find_page(RunQuery(), SCANNED_RUNS if statuses or may_be_slow else MAX_ROWS)).runs
     failures = await failing_flows(reader)
     broken = await broken_triggers(reader)
     unserved = _unserved_apps(waiting, live, queues)
     parked = [run for run in live if run.is_parked]
-    needs_input = [item for item in waiting if item.kind not in ("no_worker", "trigger") and not item.parks_run]
-    running = [run for run in live if run.label in ("running", "cancelling")]
+    needs_input = [item for item in waiting if item.kind not in LISTED_SEPARATELY and not item.parks_run]
+    running = (await reader.find_page(RunQuery(where=IS_ACTIVE, live=True), MAX_ROWS)).runs
     late = sorted(
         [*slow_runs(live, recent, now), *late_schedules(schedules, now), *old_backlogs(queues, now)],
         key=lambda item: item.since,
@@ -179,8 +180,8 @@ async def get_overview(
     return Overview(
         failing=[_failing_flow(runs) for runs in failures[:MAX_ROWS]],
         failing_count=len(failures),
-        running=[run_row(run) for run in running[:MAX_ROWS]],
-        running_count=max(len(running), sum(queue.running for queue in queues)),
+        running=[run_row(run) for run in running if not run.is_interrupted],
+        running_count=sum(queue.running for queue in queues),
         late=late[:MAX_ROWS],
         late_count=len(late),
         waiting=waiting[:MAX_ROWS],
@@ -198,6 +199,7 @@ async def get_overview(
         needs_input_count=len(needs_input),
         interrupted=[run_row(run) for run in interrupted[:MAX_ROWS]],
         interrupted_count=len(interrupted),
+        invalid_schedules=[item for item in waiting if item.kind == "invalid_schedule"][:MAX_ROWS],
         is_clear=not any((failures, parked, broken, waiting, interrupted, late)),
     )
 

@@ -24,6 +24,9 @@ nodes.a = { run = 'printf %s "$KEY" > "$OUT"', env = { KEY = "${ params.key }", 
 """,
     "talk": "nodes.a.run = 'echo ERROR one; until [ -e DIRECTORY/go ]; do sleep 0.05; done; echo ERROR two; sleep 600'",
     "ask": "nodes.approval = { wait = 'approval', ask = 'Ship?' }",
+    "quotes": "nodes.ok = { wait = 'approval', ask = 'Run `rm`?' }",
+    "fails": "nodes.a.fail = 'no `rm`'",
+    "changes": "nodes.a.value = 1",
     "nightly-reconciliation": """
 schedules = [{ cron = "0 6 1 1 *", tz = "Asia/Tokyo" }]
 concurrency.when_full = "cancel_running"
@@ -276,3 +279,64 @@ def test_the_schedules_of_a_program_are_searched_paged_and_deleted(ui, page):
     button(page, "Delete talk:customer-07").click()
     confirm(page, "Delete schedule")
     expect(page.get_by_text("No matching schedules")).to_be_visible()
+
+
+def test_a_delayed_run_says_until_when(ui, page):
+    ui.post("/flows/ask/runs", run_id="later", delay="1h")
+    ui.open(page, "/run/later")
+    expect(page.locator("main .notice")).to_contain_text("This run is delayed until 20")
+    ui.post("/runs/later/cancel")
+
+
+@pytest.mark.parametrize(
+    ("flow", "status", "text"), [("quotes", "waiting", "Run `rm`?"), ("fails", "failed", "no `rm`")]
+)
+def test_the_text_of_a_user_keeps_its_backticks(ui, page, flow, status, text):
+    run_until(ui, status, flow, flow)
+    ui.open(page, f"/runs?name={flow}")
+    expect(page.locator(".runs-details")).to_contain_text(text)
+    ui.open(page)
+    for title in ("Latest runs", "Failing" if status == "failed" else "Waiting for input"):
+        expect(region(page, title)).to_contain_text(text)
+
+
+def test_a_schedule_that_cannot_start_is_not_active(ui, page, project):
+    ui.send("PUT", "/schedules/changes:acme", {"cron": "0 6 1 1 *"})
+    flow = project / "flows/changes.toml"
+    flow.write_text(flow.read_text() + "\nparams.region.type = 'string'")
+    deploy(flow, "--data", project / ".graft")
+    ui.open(page, "/flows/changes/schedules")
+    expect(region(page, "changes:acme")).to_contain_text(re.compile("Cannot start.*region is missing"))
+    ui.open(page)
+    expect(region(page, "Invalid schedules")).to_contain_text("region is missing")
+
+
+def test_the_overview_links_to_the_schedule_itself(ui, page):
+    name = "nightly-reconciliation"
+    late = {"kind": "missed", "name": name, "since": 1000, "detail": "", "schedule": name}
+    overview = ui.get("/overview") | {"late": [late]}
+    page.route("**/overview?*", lambda route: route.fulfill(json=overview))
+    ui.open(page)
+    for title in ("Up next", "Late"):
+        link = region(page, title).get_by_role("link", name=name)
+        expect(link).to_have_attribute("href", re.compile(rf"/schedules\?search={name}$"))
+
+
+@pytest.mark.parametrize(
+    ("change", "text"),
+    [
+        (
+            {"past": [{"at": 1000, "why": "no `f`", "missed": 2, "missed_before": 1}]},
+            r"no f \(1 before it was",
+        ),
+        ({"past": [{"at": 1000, "why": "it is lost", "missed": 1, "missed_before": 0}]}, "it is lost$"),
+        ({"next_at": 1_800_000_005_000}, r"\(in 5s\)"),
+        ({"params": {"day": "2030-01-01"}}, "Params of the next run"),
+    ],
+)
+def test_the_wording_of_a_schedule(ui, page, change, text):
+    page.clock.set_fixed_time(1_800_000_000)
+    schedule = ui.get("/schedules/nightly-reconciliation") | change
+    page.route("**/v1/schedules?*", lambda route: route.fulfill(json={"items": [schedule], "next_cursor": None}))
+    ui.open(page, "/flows/nightly-reconciliation/schedules")
+    expect(region(page, "nightly-reconciliation")).to_contain_text(re.compile(text))

@@ -1,6 +1,6 @@
 import { Copy } from "lucide-react";
 import { Linked } from "../lib/links";
-import { describeReason } from "../lib/reasons";
+import { describeReason, splitReason } from "../lib/reasons";
 import { Button } from "./Button";
 import { toast } from "./Toasts";
 
@@ -37,5 +37,16 @@ export function Message({ text, hasLinks = false }: { text: string; hasLinks?: b
   });
 }
 
+/** A reason that is already reworded. The text of a user that it quotes keeps its backticks. */
+export function ReasonText({ text, withoutPrefix = "" }: { text: string; withoutPrefix?: string }) {
+  const [own, quoted] = splitReason(text);
+  return (
+    <>
+      <Message text={own.startsWith(withoutPrefix) ? own.slice(withoutPrefix.length) : own} />
+      {quoted}
+    </>
+  );
+}
+
 /** A stored reason, in the words of the command line. */
-export const Reason = ({ text }: { text: string }) => <Message text={describeReason(text)} />;
+export const Reason = ({ text }: { text: string }) => <ReasonText text={describeReason(text)} />;

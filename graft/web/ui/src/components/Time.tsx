@@ -7,13 +7,13 @@ setInterval(() => clock.set(Date.now()), 1000);
 /** Return the current timestamp, and render again every second. */
 export const useNow = clock.useValue;
 
-/** A relative time, with the absolute time as its tooltip. */
-export function Time({ at }: { at?: number | null }) {
+/** A relative time, with the absolute time as its tooltip. `isDue` marks the time of something yet to happen. */
+export function Time({ at, isDue }: { at?: number | null; isDue?: boolean }) {
   const now = useNow();
   if (!at) return <span className="muted">–</span>;
   return (
     <time className="numeric" dateTime={new Date(at).toISOString()} title={formatTime(at)}>
-      {formatRelative(at, now)}
+      {formatRelative(at, now, isDue)}
     </time>
   );
 }

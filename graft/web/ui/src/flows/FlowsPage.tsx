@@ -100,10 +100,12 @@ const columns = (hasCounts: boolean): (Column<Row> | false)[] => [
     cell: (flow) =>
       !flow.next_at && flow.schedules.some((schedule) => schedule.paused) ? (
         <Badge tone="warning">Paused</Badge>
+      ) : !flow.next_at && flow.schedules.some((schedule) => schedule.problem) ? (
+        <Badge tone="danger">Cannot start</Badge>
       ) : flow.schedules.some(lacksScheduler) ? (
         <Badge tone="warning">No scheduler</Badge>
       ) : (
-        <Time at={flow.next_at} />
+        <Time isDue at={flow.next_at} />
       ),
   },
   {

@@ -14,7 +14,9 @@ import {
   Empty,
   Facts,
   Field,
+  Message,
   Notice,
+  ReasonText,
   Table,
   Time,
 } from "../components";
@@ -63,7 +65,12 @@ const HISTORY: Column<Schemas["MomentView"]>[] = [
   {
     title: "Details",
     className: "muted",
-    cell: ({ why, missed }) => [displayReason(why ?? ""), missed && `${missed} missed`].filter(Boolean).join(", "),
+    cell: ({ why = "", missed_before: before }) => (
+      <>
+        <ReasonText text={displayReason(why)} />
+        {!!before && ` (${before} before it ${before === 1 ? "was" : "were"} missed)`}
+      </>
+    ),
   },
 ];
 
@@ -143,9 +150,14 @@ function DeleteButton({ name }: { name: string }) {
   );
 }
 
+function StatusBadge({ schedule }: { schedule: Schedule }) {
+  if (schedule.paused) return <Badge tone="warning">Paused</Badge>;
+  if (schedule.problem) return <Badge tone="danger">Cannot start</Badge>;
+  return lacksScheduler(schedule) ? <Badge tone="warning">No scheduler</Badge> : <Badge tone="success">Active</Badge>;
+}
+
 function ScheduleCard({ schedule }: { schedule: Schedule }) {
-  const { name, cron, paused, next_at, past } = schedule;
-  const status = paused ? "Paused" : lacksScheduler(schedule) ? "No scheduler" : "Active";
+  const { name, cron, paused, next_at, past, problem } = schedule;
   // The key closes an open dialog if another user pauses or unpauses first.
   const actions = (
     <>
@@ -166,18 +178,21 @@ function ScheduleCard({ schedule }: { schedule: Schedule }) {
           items={{
             Status: (
               <>
-                <Badge tone={status === "Active" ? "success" : "warning"}>{status}</Badge> {displayReason(paused)}
+                <StatusBadge schedule={schedule} /> {displayReason(paused)}
               </>
             ),
+            Problem: problem && <Message text={problem} />,
             Schedule: describeSchedule(schedule),
             Cron: cron && <code>{cron}</code>,
             "Next run": next_at && (
               <>
-                {formatTime(next_at)} (<Time at={next_at} />)
+                {formatTime(next_at)} (<Time isDue at={next_at} />)
               </>
             ),
             Source: schedule.is_dynamic && "Created by a program",
-            Params: Object.keys(schedule.params).length > 0 && <code>{JSON.stringify(schedule.params)}</code>,
+            "Params of the next run": Object.keys(schedule.params).length > 0 && (
+              <code>{JSON.stringify(schedule.params)}</code>
+            ),
             Overlap: humanize(schedule.overlap),
             "Catch-up": humanize(schedule.catch_up),
             Jitter: schedule.jitter_ms > 0 && formatDuration(schedule.jitter_ms),

@@ -72,7 +72,7 @@ function Entry({ item }: { item: Item }) {
           <Time at={item.since} />
           {!!item.until && (
             <span>
-              Expires <Time at={item.until} />
+              Expires <Time isDue at={item.until} />
             </span>
           )}
           {!!item.by?.length && <span>Approvers: {item.by.join(", ")}</span>}

@@ -13,9 +13,10 @@ export function formatDuration(ms: number): string {
   return `${Math.floor(whole / 86400)}d ${Math.floor(whole / 3600) % 24}h`;
 }
 
-export function formatRelative(timestamp: number, now: number): string {
+/** Without `isDue`, the next few seconds count as the past, since the server's clock may be ahead. */
+export function formatRelative(timestamp: number, now: number, isDue = false): string {
   const distance = Math.abs(now - timestamp);
-  if (distance < 10_000) return "just now";
+  if (distance < 10_000) return isDue && timestamp > now ? `in ${Math.ceil(distance / 1000)}s` : "just now";
   const unit = [86_400_000, 3_600_000, 60_000].find((unit) => distance >= unit) ?? 1000;
   const [amount] = formatDuration(Math.round(distance / unit) * unit).split(" ");
   return timestamp < now ? `${amount} ago` : `in ${amount}`;

@@ -15,13 +15,19 @@ const PHRASES = new RegExp(
   "g",
 );
 
+/** Split a reason into Graft's own words and the text of a user that it quotes. */
+export function splitReason(reason: string): [string, string] {
+  const quote = USER_TEXT.exec(reason);
+  const end = quote ? quote.index + quote[0].length : reason.length;
+  return [reason.slice(0, end), reason.slice(end)];
+}
+
 /** Reword a reason as the command line does. The text of a user that it quotes stays as it is. */
 export function displayReason(reason: string) {
   const [leftOut, shown] = RULES.left_out;
-  const quote = USER_TEXT.exec(reason);
-  const text = !quote && reason.endsWith(leftOut) ? reason.slice(0, -leftOut.length) + shown : reason;
-  const end = quote ? quote.index + quote[0].length : text.length;
-  return text.slice(0, end).replace(PHRASES, (phrase) => RULES.phrases[phrase]!) + text.slice(end);
+  const [own, quoted] = splitReason(reason);
+  const text = own.endsWith(leftOut) ? own.slice(0, -leftOut.length) + shown : own;
+  return text.replace(PHRASES, (phrase) => RULES.phrases[phrase]!) + quoted;
 }
 
 /** The prefixes of a waiting step's reason, each with the words that replace it. */

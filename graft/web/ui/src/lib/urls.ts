@@ -15,6 +15,10 @@ export const appUrl = (name: string) => `/apps/${encodeURIComponent(name)}`;
 
 export const flowUrl = (name: string) => `/flows/${encodeURIComponent(name)}`;
 
+/** Return the schedules of a flow, among whose many pages the search finds the one called `name`. */
+export const scheduleUrl = (flow: string, name?: string | null) =>
+  `${flowUrl(flow)}/schedules${name ? `?${new URLSearchParams({ search: name })}` : ""}`;
+
 export const runUrl = (id: string) => `/run/${encodeURIComponent(id)}`;
 
 export const stepUrl = (id: string, path: string) =>

@@ -4,7 +4,6 @@ import type { Schemas } from "../api/client";
 import { useCanWrite } from "../api/session";
 import { Badge, Button, Card } from "../components";
 import { formatCount, plural } from "../lib/format";
-import { runDetails } from "../runs/cells";
 import { RetryMatchingDialog } from "../runs/retry/RetryMatchingDialog";
 import { DismissFlowButton, DismissRunButton } from "./Dismissal";
 import { EntryRow, runEntry, ViewAll } from "./Panel";
@@ -42,7 +41,7 @@ function FlowFailures({ flow, onRetry }: FlowProps) {
       {flow.runs.map((run) => (
         <EntryRow
           key={run.run_id}
-          entry={{ ...runEntry(run), title: run.run_id, detail: run.error_line || runDetails(run) }}
+          entry={{ ...runEntry(run), title: run.run_id, subject: "" }}
           action={<DismissRunButton runId={run.run_id} />}
         />
       ))}

@@ -5,14 +5,14 @@ import { api, type Schemas, unwrap } from "../api/client";
 import { LIVE } from "../api/queries";
 import { NamedQueues } from "../apps/NamedQueues";
 import { useNamedQueues } from "../apps/queries";
-import { Async, Badge, Card, Empty, Notice, Page, Stats, Time } from "../components";
+import { Async, Badge, Card, Empty, Message, Notice, Page, Stats, Time } from "../components";
 import { useQueues } from "../flows/queries";
 import { queuedRunsUrl, QueueTable, total } from "../flows/Queues";
 import { describeSchedule, lacksScheduler, SchedulerWarning } from "../flows/Schedules";
 import { askOf, subjectOf } from "../inbox/subject";
 import { plural } from "../lib/format";
 import { displayReason } from "../lib/reasons";
-import { appUrl, flowUrl, runUrl } from "../lib/urls";
+import { appUrl, flowUrl, runUrl, scheduleUrl } from "../lib/urls";
 import { Failing } from "./Failing";
 import { type Entry, Panel, runEntry } from "./Panel";
 
@@ -37,15 +37,15 @@ const appEntry = (item: Schemas["UnservedApp"]): Entry => ({
 
 const inboxEntry = (item: Schemas["InboxItem"]): Entry => ({
   to: subjectOf(item).url,
-  status: "waiting",
-  title: askOf(item) || item.path,
+  status: item.kind === "invalid_schedule" ? "quarantined" : "waiting",
+  title: item.kind === "approval" ? item.ask || item.path : <Message text={askOf(item) || item.path} />,
   detail: [item.run_id, item.path].filter(Boolean).join(" · "),
   aside: <Time at={item.since} />,
 });
 
 function lateUrl(item: Schemas["LateItem"]) {
   if (item.kind === "backlog") return queuedRunsUrl(item.name);
-  return item.run_id ? runUrl(item.run_id) : `${flowUrl(item.name)}/schedules`;
+  return item.run_id ? runUrl(item.run_id) : scheduleUrl(item.name, item.schedule);
 }
 
 const lateEntry = (item: Schemas["LateItem"]): Entry => ({
@@ -57,12 +57,12 @@ const lateEntry = (item: Schemas["LateItem"]): Entry => ({
 });
 
 const scheduleEntry = (schedule: Schemas["ScheduleView"]): Entry => ({
-  to: `${flowUrl(schedule.flow)}/schedules`,
+  to: scheduleUrl(schedule.flow, schedule.name),
   status: "scheduled",
   title: schedule.name,
   detail: describeSchedule(schedule),
   badge: lacksScheduler(schedule) && <Badge tone="warning">No scheduler</Badge>,
-  aside: <Time at={schedule.next_at} />,
+  aside: <Time isDue at={schedule.next_at} />,
 });
 
 function Summary({ overview }: { overview: Schemas["Overview"] }) {
@@ -70,7 +70,7 @@ function Summary({ overview }: { overview: Schemas["Overview"] }) {
   const namedQueues = useNamedQueues().filter((queue) => queue.length || queue.paused);
   // A backlog appears once: by queue for an app, and otherwise by flow.
   const flowQueues = queues?.filter(({ app }) => !namedQueues.some((queue) => queue.app === app)) ?? [];
-  if (!overview.recent.length && !overview.upcoming.length && !overview.broken_triggers.length)
+  if (!overview.recent.length && !overview.upcoming.length && overview.is_clear)
     return (
       <Card>
         <Empty
@@ -126,6 +126,7 @@ function Summary({ overview }: { overview: Schemas["Overview"] }) {
           entries={overview.broken_triggers.map(triggerEntry)}
           total={overview.broken_triggers_count}
         />
+        <Panel title="Invalid schedules" entries={overview.invalid_schedules.map(inboxEntry)} all="/inbox" />
         <Panel
           title="No worker"
           entries={overview.no_worker.map(appEntry)}
@@ -143,7 +144,7 @@ function Summary({ overview }: { overview: Schemas["Overview"] }) {
           title="Running"
           entries={overview.running.map(runEntry)}
           total={overview.running_count}
-          all="/runs?status=running"
+          all="/runs?status=unfinished&where=active"
           empty="Nothing is running."
         />
         <Panel

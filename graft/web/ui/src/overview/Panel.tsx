@@ -1,7 +1,7 @@
 import type { ReactNode } from "react";
 import { Link } from "react-router";
 import type { Schemas } from "../api/client";
-import { Badge, Card, Message, shownStatus, StatusIcon, Time } from "../components";
+import { Badge, Card, ReasonText, shownStatus, StatusIcon, Time } from "../components";
 import { formatCount, formatDuration } from "../lib/format";
 import { isFinal } from "../lib/statuses";
 import { runUrl } from "../lib/urls";
@@ -11,8 +11,12 @@ import "./overview.css";
 export interface Entry {
   to: string;
   status: string;
-  title: string;
+  title: ReactNode;
+  /** What `detail` is about, unless the title says so. */
+  subject?: string;
   detail: string;
+  /** True if `detail` is a line of a command's output, which is shown as it is. */
+  isOutput?: boolean;
   badge?: ReactNode;
   aside: ReactNode;
 }
@@ -21,12 +25,16 @@ export const runEntry = (run: Schemas["RunRow"]): Entry => ({
   to: runUrl(run.run_id),
   status: shownStatus(run),
   title: run.name,
-  detail: [run.run_id, run.error_line || runDetails(run)].filter(Boolean).join(" · "),
+  subject: run.run_id,
+  detail: run.error_line || runDetails(run),
+  isOutput: !!run.error_line,
   badge: run.tolerated > 0 && <Badge tone="warning">{formatCount(run.tolerated)} failed</Badge>,
   aside: isFinal(run.status) ? <Time at={run.ended_at} /> : formatDuration(run.took_ms),
 });
 
 export function EntryRow({ entry, action }: { entry: Entry; action?: ReactNode }) {
+  const { subject = "", detail } = entry;
+  const lead = subject && detail ? `${subject} · ` : subject;
   return (
     <div className="entry overview-entry row" data-row>
       <Link className="row grow" to={entry.to}>
@@ -36,8 +44,9 @@ export function EntryRow({ entry, action }: { entry: Entry; action?: ReactNode }
             <strong className="truncate">{entry.title}</strong>
             {entry.badge}
           </div>
-          <div className="muted small truncate" title={entry.detail}>
-            <Message text={entry.detail} />
+          <div className="muted small truncate" title={lead + detail}>
+            {lead}
+            {entry.isOutput ? detail : <ReasonText text={detail} />}
           </div>
         </div>
         <span className="muted small numeric">{entry.aside}</span>

@@ -58,6 +58,9 @@ export function Attention({ run }: { run: Run }) {
     <>
       {run.error && <ErrorSummary run={run} error={run.error} />}
       {!run.error && run.status === "cancelled" && run.reason && <Notice>{displayReason(run.reason)}</Notice>}
+      {run.status === "queued" && run.reason && (
+        <Notice>{`This run is ${displayReason(run.reason).replace(/^is /, "")}.`}</Notice>
+      )}
       {notice && <Notice tone="warning">{notice}</Notice>}
       {run.is_parked && !items.some((item) => item.kind === "exception") && (
         <Notice tone="warning">

@@ -3,7 +3,7 @@ import { ArrowDownUp, History, SearchX } from "lucide-react";
 import { useState } from "react";
 import { Link } from "react-router";
 import { api, type Schemas, unwrap } from "../api/client";
-import { Async, Badge, Button, Empty, Table, toneOf, Message } from "../components";
+import { Async, Badge, Button, Empty, Table, toneOf, ReasonText } from "../components";
 import { useDebounced } from "../lib/search";
 import { humanize } from "../lib/format";
 import { describeReason, displayReason } from "../lib/reasons";
@@ -50,7 +50,9 @@ function EventTable({ events }: { events: readonly Schemas["EventView"][] }) {
         {
           title: "Reason",
           className: "run-reason",
-          cell: ({ what, reason }) => <Message text={(what === "waiting" ? describeReason : displayReason)(reason)} />,
+          cell: ({ what, reason }) => (
+            <ReasonText text={(what === "waiting" ? describeReason : displayReason)(reason)} />
+          ),
         },
         {
           title: "History",

@@ -88,7 +88,7 @@ export function Causes({ causes }: { causes: readonly Schemas["Cause"][] }) {
           {!!until && (
             <span className="muted">
               {" "}
-              · due <Time at={until} />
+              · due <Time isDue at={until} />
             </span>
           )}
           <div className="row wrap small">

@@ -3,7 +3,7 @@
 import { Fragment } from "react";
 import { Link } from "react-router";
 import type { Schemas } from "../api/client";
-import { Message } from "../components";
+import { ReasonText } from "../components";
 import { flowUrl, runUrl } from "../lib/urls";
 import { describeWaiting, displayReason } from "../lib/reasons";
 import "./runs.css";
@@ -86,10 +86,12 @@ export function TenantLink({ tenant }: { tenant: string }) {
 
 /** A run's error, or else what it waits for. */
 export function Details({ run }: { run: Run }) {
-  const text = [runDetails(run), run.error_line].filter(Boolean).join("\n");
+  const details = runDetails(run);
+  const text = [details, run.error_line].filter(Boolean).join("\n");
   return (
     <span className={run.status === "failed" ? "runs-details" : "runs-details muted"} title={text}>
-      <Message text={withoutPrefix(text, "python.")} />
+      <ReasonText text={details} withoutPrefix="python." />
+      {text.slice(details.length)}
     </span>
   );
 }

@@ -56,7 +56,7 @@ export function Present({ run }: { run: Run }) {
               {call.due_at && (
                 <>
                   {" · due "}
-                  <Time at={call.due_at} />
+                  <Time isDue at={call.due_at} />
                 </>
               )}
             </span>

@@ -94,7 +94,7 @@ export function StepOverview({ detail, call }: Props & { call?: Call }) {
           Reason: !causes.length && !error && step.reason && <Reason text={step.reason} />,
           Progress: detail.progress,
           Started: step.started_at && formatTime(step.started_at),
-          Due: step.due_at && <Time at={step.due_at} />,
+          Due: step.due_at && <Time isDue at={step.due_at} />,
           Placement: detail.placement && <Message text={detail.placement} />,
           Cost: detail.cost > 0 && formatCost(detail.cost),
         }}
