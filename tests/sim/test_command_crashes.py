@@ -177,11 +177,11 @@ def test_a_retry_that_times_out_is_a_finding_only_if_it_does_so_in_replays(monke
 
 
 @pytest.mark.release
-def test_the_headline_names_a_command_that_fails_without_faults():
+def test_the_report_names_a_command_that_fails_without_faults():
     Path("flow.toml").write_text("nodes.a.run = 'touch out'\nnodes.b = { needs = ['a'], run = 'echo no >&2; exit 3' }")
     code, output, errors = graft_process("sim", "flow.toml", "--real", "--seeds=1", cwd=Path.cwd())
-    assert code == 0, errors
-    assert output.startswith("warning: `b` fails without faults: the command exited with 3: no; 1 of 2 tasks")
+    assert code == 1, errors
+    assert "`b` was mocked: it fails without faults: the command exited with 3: no\n" in output
     assert "no network" not in output
 
 

@@ -190,9 +190,9 @@ def test_an_unsupported_operation_does_not_compile(graft, flow_of, body, params,
     assert advice in result.out + result.err
 
 
-def test_a_decimal_for_an_unannotated_parameter_is_reported(flow_of):
-    (warning,) = compile_python(flow_of('loose(price("1"))')).warnings
-    assert "receives a Decimal as a string" in warning.message
+def test_a_decimal_for_an_unannotated_parameter_is_refused(flow_of):
+    with pytest.raises(InvalidFlow, match="receives a Decimal as a string"):
+        compile_python(flow_of('loose(price("1"))'))
 
 
 def test_a_flow_without_such_operations_keeps_its_released_plan(flow_of):
