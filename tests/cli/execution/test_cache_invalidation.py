@@ -134,12 +134,12 @@ def test_patterns_cover_directories_and_links_and_report_no_match(graft, write, 
     assert (f"no file matches `file:{pattern}`" in graft("run", "flow.toml").err) == (not hits)
 
 
-@pytest.mark.parametrize("part", ["inputs", "code"])
-def test_explicit_keys_keep_their_parts(graft, write, part):
+@pytest.mark.parametrize(("part", "results"), [("inputs", "11"), ("code", "12")])
+def test_only_the_code_part_covers_the_project_of_an_unobserved_step(graft, write, part, results):
     write_flow({"a": "exec = ['cat', '${ params.script }']"}, f"{{ key = ['{part}'], ttl = '1d', observe = false }}")
-    for version in "12":
+    for version, result in zip("12", results, strict=True):
         write("v.txt", version)
-        assert run(graft, "flow.toml", "--script", "v.txt")[0] == {"a": "1"}
+        assert run(graft, "flow.toml", "--script", "v.txt")[0] == {"a": result}
 
 
 TASKS = """
