@@ -138,7 +138,7 @@ def test_the_suggested_route_passes_a_correct_loop():
     command = f'for id in 1 2; do {POST} -d id=$id -H "{KEY}-$id"; done'
     flow = Path(write_flow(command, origins=["https://other.example"]))
     (gap,) = simulator_of("flow.toml").baseline.coverage.gaps
-    flow.write_text(flow.read_text() + gap.hint.partition("\n")[2])
+    flow.write_text(flow.read_text() + gap.hint.partition("\n")[2].partition("or keep it mocked:")[0])
     assert tips(simulator_of("flow.toml"), "a:after@2") == []
 
 
