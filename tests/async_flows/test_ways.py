@@ -193,7 +193,6 @@ def cluster(tmp_path, sh):
 
 
 @pytest.mark.release
-@pytest.mark.release
 def test_a_run_on_three_members_keeps_its_code_until_it_is_repaired(sh, cluster):
     assert sh("run", sh.flow("order"), "--id", "r", "--no-wait").code == 3
     for module in sh.project.iterdir():
@@ -463,7 +462,6 @@ async def main(key: Annotated[str, Param(secret=True)], leak: bool = False):
 
 
 @pytest.mark.release
-@pytest.mark.release
 def test_secrets_and_files_replay_under_another_hash_seed(sh, monkeypatch):
     (sh.home / "secretive.py").write_text(SECRETIVE)
     monkeypatch.setenv("TOKEN", "environment-secret")
@@ -521,7 +519,6 @@ def check():
 """
 
 
-@pytest.mark.release
 @pytest.mark.release
 def test_params_defaults_and_the_context_of_an_import_are_as_in_plain_python(sh):
     (sh.home / "exact.py").write_text(EXACT)

@@ -176,6 +176,17 @@ def test_a_parameter_that_gets_a_decimal_must_be_annotated(tmp_path, call, is_re
     assert [item.code for item in diagnostics] == ["GR310"] * is_refused
 
 
+@pytest.mark.parametrize(
+    ("param", "is_refused"),
+    [("price=Decimal(1)", False), ("price: Decimal", False), ("price", True), ("price=None", True)],
+)
+@pytest.mark.parametrize(("body", "code"), [("pass", "GR310"), ("return price * 2", "GR303")])
+def test_the_default_of_an_async_flow_declares_a_decimal(tmp_path, param, is_refused, body, code):
+    head = f"{PRICES}@flow\nasync def charge({param}): {body}"
+    diagnostics = diagnostics_of(write_flow(tmp_path, "charge(quote())", head=head))
+    assert [item.code for item in diagnostics] == [code] * is_refused
+
+
 OPTIONAL = "params.id = { type = 'string?', default = 'x' }\n"
 USE = "run = 'true', env = { X = 'a/${ params.id }' }"
 GUARD = "nodes.guard = { when = 'params.id == null', fail = 'give an id' }\nnodes.x.value = 1\n"

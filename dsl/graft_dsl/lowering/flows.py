@@ -238,9 +238,13 @@ class _Analysis:
         arguments, signature = node.keys.get("with"), self.signature(node)
         if arguments is None or signature is None or not isinstance(arguments.items, dict):
             return
+        exposed = dict(arguments.items)
+        for name, value in arguments.items.items() if node.keys.get("async_flow") else ():
+            if self.types[value].name == "Decimal" and not part_type(self.params, name).rich_names:
+                del exposed[name]  # The type is not a caller's but the default's, to which an async flow converts.
         for operand in signature.untyped_operands:
             name = str(operand.path[0])
-            if "Decimal" in type_at(without_models(self.types[arguments]), operand.path).names:
+            if name in exposed and "Decimal" in type_at(without_models(self.types[arguments]), operand.path).names:
                 message = (
                     f"the parameter {quoted(name)} receives a Decimal as a string, so `{operand.expression}` is wrong"
                 )
@@ -248,7 +252,7 @@ class _Analysis:
                 self.flow.report.error("GR303", message, arguments.items[name].at, suggestion=advice)
                 return
         for name, type_, _ in signature.params:
-            if type_ is None and (argument := arguments.items.get(name)):
+            if type_ is None and (argument := exposed.get(name)):
                 names = without_models(self.types[argument]).rich_names
                 subject = f"the parameter {quoted(name)} has no annotation, so it receives"
                 hint = "annotate the parameter"
