@@ -11,7 +11,7 @@ from tests.support.terminals import Program
 from tests.support.waiting import until_sync
 
 HEAD = 'graft = 1\nparams.who.type = "string"\noutputs.o = "${ read.out }"\n'
-GATE = 'nodes.gate = { needs = ["make"], wait = "approval", ask = "Continue?" }'
+GATE = 'nodes.gate = { needs = ["make"], wait = "signal" }'
 DECLARED = """run = 'printf $W > data.csv'\nenv.W = "${ params.who }"\noutput = "file"\noutput_path = 'data.csv'"""
 TASKS = """
 import time
@@ -74,18 +74,14 @@ def test_a_step_does_not_read_a_file_that_another_run_overwrote(graft, make, rea
     write_flow(make, read, GATE)
     start(graft, "ada", "ada", "bob", "bob")
     for run in ("r2", "r3"):  # the same content is no conflict
-        assert '{"o": "bob"}' in graft("approve", run).out
+        assert '{"o": "bob"}' in graft("signal", run, "gate").out
     for run in ("r0", "r1"):
-        error = graft("approve", run).err
+        error = graft("signal", run, "gate").err
         assert REPLACED in error
         assert "ctx.scratch" in error
-    retried = graft("retry", "r0")
-    if CACHE in make:
-        assert "stale, so it runs again: data.csv" in retried.err
-        assert '{"o": "ada"}' in graft("approve", "r0").out
-    else:
-        assert REPLACED in retried.err
-        assert "ctx.scratch" in retried.err
+    assert "has stale steps: data.csv, which make writes, has changed" in graft("retry", "r0").err
+    assert graft("retry", "r0", "--stale", "rerun").code == 3
+    assert '{"o": "ada"}' in graft("signal", "r0", "gate").out
 
 
 @pytest.mark.parametrize(
@@ -99,14 +95,14 @@ def test_a_step_does_not_read_a_file_that_another_run_overwrote(graft, make, rea
 def test_naming_a_file_without_reading_it_is_no_conflict(graft, read):
     write_flow(DECLARED, read, GATE)
     start(graft, "ada", "bob")
-    assert '{"o": "ada"}' in graft("approve", "r0").out
+    assert '{"o": "ada"}' in graft("signal", "r0", "gate").out
 
 
 def test_a_user_may_edit_the_file(graft, write):
     write_flow(RETURNED, READ, GATE)
     start(graft, "bob", "ada")
     write("data.csv", "edited")
-    assert '{"o": "edited"}' in graft("approve", "r1").out
+    assert '{"o": "edited"}' in graft("signal", "r1", "gate").out
 
 
 @pytest.mark.parametrize("marker", ["hold", "reading"])
