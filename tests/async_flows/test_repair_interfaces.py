@@ -13,7 +13,7 @@ import graft as library
 from graft.api.operations import Request, Resolve
 from graft.api.starts import Start
 from graft.client import Client
-from graft.engine.commands import ChooseKeys, ForceFailover
+from graft.engine.commands import FLOOR_VERSION, ForceFailover
 from graft.errors import RunConflict
 from graft.member.server import restore as restoring
 from graft.raft.driver.bootstrap import version_at
@@ -252,7 +252,7 @@ def test_a_new_request_after_a_restore_does_not_get_the_key_of_a_lost_one(graft,
     monkeypatch.setattr(restoring, "_read_header", lambda *arguments: read_header(*arguments) | {"version": 12})
     assert restoring.restore(Path("b"), Path("older")).protection.paused_runs == 1
     with closing(open_reader(Path("older"))) as store:
-        assert version_at(store, store.applied()) == ChooseKeys.since_version
+        assert version_at(store, store.applied()) == FLOOR_VERSION
 
 
 @pytest.mark.release

@@ -19,6 +19,7 @@ from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until_sync
 
 pytestmark = [pytest.mark.release, pytest.mark.unforked]
 
+UPGRADE_MEMBERS = "upgrade Graft on the members first"
 START_HELD = "import graft, shop; run = graft.start(shop.held, id='held')"
 RAISE_PROTOCOL = """
 from graft.worker.hosts import app_wire
@@ -106,13 +107,13 @@ def test_an_older_daemon_with_work_outside_apps_is_left_alone(command, work, pre
     assert owner_of(shop.data) == daemon
 
 
-def test_a_newer_worker_names_the_older_program_that_owns_the_directory(previous, shop):
+def test_a_newer_worker_leaves_an_older_program_that_owns_the_directory_alone(previous, shop):
     shop.spawn([*python_of(previous), "-c", f"{START_HELD}; import signal; signal.pause()"])
     owner = until_sync(lambda: owner_of(shop.data))
     code, _, errors = shop.graft("worker", "shop:app")
     assert code == 2
-    assert f"is held by process {owner}" in errors
-    assert "runs an older Graft" in errors
+    assert UPGRADE_MEMBERS in errors
+    assert owner_of(shop.data) == owner
 
 
 async def test_a_newer_worker_asks_for_the_upgrade_of_an_older_server(previous, shop, tmp_path):
@@ -124,7 +125,7 @@ async def test_a_newer_worker_asks_for_the_upgrade_of_an_older_server(previous, 
         shop.drive(previous, "start", "enqueue", GRAFT_SERVER=server)
         code, _, errors = shop.graft("worker", "shop:app", GRAFT_SERVER=server)
         assert code == 2
-        assert "upgrade Graft on every server first" in errors
+        assert UPGRADE_MEMBERS in errors
 
         # That is enough: the upgrade need not be finalized.
         await fleet.shut_down("a")

@@ -245,7 +245,8 @@ def main(order: Order):
     lines, line = order.lines, order.lines[0]
     return {
         "order": order,
-        "parts": untyped([order.batch.region, line.unit_price, line["unitPrice"], order.by_id, order.size]),
+        "parts": untyped([order.batch.region, order.by_id, order.size]),
+        "prices": [line.unit_price, line["unitPrice"]],
         "typed": typed(line, lines, lines, lines, {"price": line.unit_price}, {"line": line}),
         "items": untyped.map(lines),
         "children": [child(line), child(make())],
@@ -256,7 +257,8 @@ def main(order: Order):
     order = {"batch": {"id": str(UUID(int=1)), "region": "EU"}, "lines": [line], "byId": {"1": line}, "remark": "rush"}
     assert outputs(graft("run", "batches.py:main", "--order", json.dumps(order))) == {
         "order": order | {"batch": order["batch"] | {"region": "eu"}},
-        "parts": repr(["eu", "2.50", "2.50", {"1": line}, 1]),
+        "parts": repr(["eu", {"1": line}, 1]),
+        "prices": ["2.50", "2.50"],
         "typed": f"[{line}, [{line}], [{line}], [{model}], Label(price='2.50'), Wrapper(line={model})]",
         "items": [repr(line)],
         "children": [repr(line), "Line(unit_price=Decimal('3'))"],

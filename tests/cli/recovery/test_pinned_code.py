@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from graft.service import bundles as uploads
-from graft.use_cases.flows import bundles
 from graft.usercode.loaded_modules import unload_directory
 from graft.usercode.pinned_code import use_code
 
@@ -142,24 +141,6 @@ def test_a_flow_in_an_installed_package_causes_a_warning(graft, release, write):
             assert (result.code, "runs of order are not pinned to their code" in result.err) == (0, True)
     finally:
         sys.modules.pop("installed_shop", None)
-
-
-@pytest.mark.release
-def test_an_upgrade_moves_a_run_of_an_earlier_release_into_the_data_directory(graft, release, monkeypatch):
-    release("return 'v1'")
-    with monkeypatch.context() as patch:
-        patch.setattr(bundles, "_cluster_version", lambda service: _twelve())
-        start(graft)
-    assert list(Path(".graft-tasks").glob("code_*"))
-    release("return 'v1'")
-    assert graft("upgrade", "r", "--to", TARGET).code == 3
-    assert "already" in graft("upgrade", "r", "--to", TARGET).err
-    release("return 'v2'")
-    assert finish(graft) == "v1"
-
-
-async def _twelve():
-    return 12
 
 
 @pytest.mark.release

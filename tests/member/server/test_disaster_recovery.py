@@ -13,7 +13,6 @@ import trio
 from graft.engine.commands import CLUSTER_VERSION
 from graft.errors import StorageError, StoreCorrupt, UsageError
 from graft.member.embedded.engine import open_embedded
-from graft.member.server import configuration
 from graft.member.server.recovery import preview_recovery, recover
 from graft.member.server.restore import Protection, restore
 from graft.use_cases.cluster.server_process import root_cause
@@ -96,22 +95,17 @@ async def test_replaced_or_removed_member_exits_with_an_error(field: Field, tmp_
 
 
 @pytest.mark.parametrize(
-    ("voters", "is_current", "version", "is_protected"),
+    ("voters", "is_current", "is_protected"),
     [
-        ("abc", False, CLUSTER_VERSION, True),
-        pytest.param("abc", False, 10, True, marks=pytest.mark.release),
-        pytest.param("abc", True, CLUSTER_VERSION, False, marks=pytest.mark.release),
-        pytest.param("ab", False, CLUSTER_VERSION, False, marks=pytest.mark.release),
+        ("abc", False, True),
+        pytest.param("abc", True, False, marks=pytest.mark.release),
+        pytest.param("ab", False, False, marks=pytest.mark.release),
     ],
 )
-async def test_once_steps_are_uncertain_if_entries_may_be_lost(
-    field, tmp_path, monkeypatch, voters, is_current, version, is_protected
-):
-    monkeypatch.setattr(configuration, "VERSION", version)
+async def test_once_steps_are_uncertain_if_entries_may_be_lost(field, tmp_path, voters, is_current, is_protected):
     async with field.together(voters), field.client("a") as client:
         run_id = await client.start(compile_text(CHARGE, filename="flow.toml", base=tmp_path).plan, {}, base=tmp_path)
         await client.get(run_id)  # the survivor has applied the start
-    monkeypatch.setattr(configuration, "VERSION", CLUSTER_VERSION)
     result = await recover(tmp_path / "a", is_current=is_current)
     assert result.protection == (Protection(1, 0, 0, 0) if is_protected else None)
     async with field.open("a"), field.client("a") as client:

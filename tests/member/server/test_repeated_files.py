@@ -283,7 +283,7 @@ async def test_a_step_that_adds_to_a_deleted_scratch_file_is_sent_to_its_first_w
             nodes.b = { needs = ["a"], run = 'cd "$GRAFT_SCRATCH"; echo b >> f; xargs < f' }
             outputs.read = "${ b.out }"
         """)
-        message = parked(await retry(flows.client, view.run_id, "b"))
+        message = parked(await retry(flows.client, view.run_id, "b", on_stale="keep"))
         assert message.endswith(f"`graft retry {view.run_id} --from a` recreates the files")
         await flows.client.cancel(view.run_id)
         await flows.client.wait(view.run_id)
