@@ -127,16 +127,16 @@ def test_an_undo_has_the_effect_and_the_check_of_its_task(graft, run, name):
 
 @pytest.mark.release
 def test_a_confirmed_effect_is_reported_until_the_flow_gets_its_result(graft, run):
-    run("fallback", 1)
+    run("fallback", 7)
+    graft("cancel", "r")
     assert graft("resolve", "r/pay", "--did", "--result", '"receipt"').code == 0
-    Path("ok").touch()
-    assert "unpaid" in graft("retry", "r").out
-    assert "graft retry r --from pay" in graft("inbox").out
+    assert "graft retry r" in graft("inbox").out
     assert "did not get the result" in graft("explain", "r").out
-    preview = graft("retry", "r", "--from", "pay", "--plan").err
+    preview = graft("retry", "r", "--plan").err
     assert "recorded result is used: pay" in preview
     assert "graft resolve" not in preview
-    assert "receipt" in graft("retry", "r", "--from", "pay").out
+    Path("ok").touch()
+    assert "receipt" in graft("retry", "r").out
     assert (graft("inbox").out, Path("ledger").read_text()) == ("", "pay\n")
 
 
@@ -151,7 +151,8 @@ def test_resolving_a_finished_step_reports_a_result_that_cannot_be_converted(gra
         "async def order():\n"
         "    await pay()\n"
     )
-    assert graft("run", "opaque.py", "--id", "r").code == 1
+    assert graft("run", "opaque.py", "--id", "r").code == 7
+    graft("cancel", "r")
     assert "JSON cannot express" in graft("resolve", "r/pay", "--did", "--result", "1").err
 
 
@@ -214,8 +215,9 @@ def test_a_lost_response_without_a_check_is_not_retried(run):
 
 
 @pytest.mark.release
-def test_the_library_names_the_run_of_a_notice(tmp_path):
-    (tmp_path / "bank.py").write_text(FLOWS)
-    program = "import bank, graft; graft.run(bank.unchecked, id='r')"
-    result = subprocess.run([sys.executable, "-c", program], cwd=tmp_path, capture_output=True, text=True, check=False)
+def test_the_library_names_the_run_of_a_notice(graft, run):
+    run("unchecked", 7)
+    graft("cancel", "r")
+    program = "import graft; graft.get_run('r').result()"
+    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
     assert "warning: run r: pay: it may have taken effect" in result.stderr

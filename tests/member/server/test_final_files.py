@@ -113,7 +113,7 @@ async def test_a_retry_sees_the_final_state(cluster, monkeypatch, is_released):
         assert read_by(view)[0] == "old flow.toml gone state d"
         if is_released:
             await wait_for_status(flows.client, len("final\n"))
-        view = await retry(flows.client, view.run_id, "look[0]")
+        view = await retry(flows.client, view.run_id, "look[0]", on_stale="keep")
         assert "$GRAFT_SCRATCH/d/x" in parked(view)
         assert f"graft retry {view.run_id} --from write" in parked(view)
         await flows.client.cancel(view.run_id)

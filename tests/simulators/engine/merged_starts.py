@@ -66,5 +66,7 @@ def _summarize(engine: Engine, entries: Sequence[Applied]) -> _Consequences:
         else:
             effects.append(effect)
     for run in engine.state.runs.values():
-        run.events = 0  # This digest depends on how the history is divided into entries.
+        # These depend on how the history is divided into entries.
+        run.events = 0
+        run.notices = tuple(notice._replace(log_index=0) for notice in run.notices)
     return _Consequences(effects, dict(events), engine.state_hash())
