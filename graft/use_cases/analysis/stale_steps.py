@@ -111,6 +111,8 @@ async def stale_in_retry(
     """Plan a retry from `path` and any further `steps`. Raises RunConflict if there is nothing to retry."""
     query = RetryQuery(run.run_id, path or "", tuple(steps))
     effect = await (read_plan(source, query) if steps else read_retry_effect(source, run, path))
+    if _is_cleaning_up(run):
+        return StaleSteps(effect)
     return await _Decision(source, run, run.plan, query, check).decide(effect, _own_directory(run, check))
 
 
@@ -122,9 +124,9 @@ async def read_stale_in_retry(source: RunReader, run_id: str, path: str | None, 
 
 
 async def stale_in_resume(source: RunReader, run_id: str, check: StaleCheck) -> StaleSteps:
-    """Check an unfinished run that is about to continue. The cleanup of a cancelled one is never held up."""
+    """Check an unfinished run that is about to continue."""
     run = await source.get(run_id, brief=True)
-    if run.status in (*FINAL, "cancelling") or not has_local_files(run):
+    if run.status in FINAL or _is_cleaning_up(run) or not has_local_files(run):
         return StaleSteps()
     run = await source.get(run_id, summarize=True)
     decision = _Decision(source, run, run.plan, RetryQuery(run_id), _unless_bound(run, check))
@@ -169,6 +171,12 @@ async def stale_in_upgrade(
         await check_reused_types(source, run, plan, None, reused, "use `graft upgrade`, which reads annotations")
     decision = _Decision(source, run, plan, query, _unless_bound(run, check))
     return await decision.decide(effect, None if is_async(run.plan.root) else base)
+
+
+def _is_cleaning_up(run: RunView) -> bool:
+    """Return whether a run is being cancelled or undone, which no stale step holds up."""
+    undos = (step for step in run.steps if step.path.endswith(".undo"))
+    return run.status == "cancelling" or any(step.status not in FINAL for step in undos)
 
 
 def _unless_bound(run: RunView, check: StaleCheck) -> StaleCheck:

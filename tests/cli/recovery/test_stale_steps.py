@@ -481,3 +481,17 @@ def test_a_server_that_cannot_plan_a_rerun_never_keeps_a_stale_step(graft, write
     assert "use `graft retry ci --from build`" in graft("retry", "ci").err
     assert "the server runs an older Graft" in graft("upgrade", "ci", "--to", "flow.toml").err
     assert json.loads(graft("retry", "ci", "--from", "build").out) == {"released": "fixed"}
+
+
+@pytest.mark.parametrize(("end", "status"), [('run = "false"', "failed"), ('wait = "signal"', "cancelled")])
+def test_no_stale_step_holds_up_an_undo(graft, write, end, status):
+    book = 'nodes.book = { run = "sh tool.sh book", undo = { run = "sh tool.sh undo" } }'
+    write("flow.toml", f'{book}\nnodes.pay = {{ needs = ["book"], {end} }}')
+    write("tool.sh", '[ "$1" = book ]')
+    assert graft("run", "flow.toml", "--id", "r").code == 3
+    if status == "cancelled":
+        graft("cancel", "r")
+    write("tool.sh", "touch undone")
+    assert "stale" not in graft("retry", "r").err
+    assert Path("undone").exists()
+    assert status in graft("runs").out
