@@ -27,6 +27,7 @@ from graft.worker.failures import StepFailure
 from graft.worker.files.access import AbandonFlag
 from graft.worker.files.shared_directories import locate_results
 from graft.worker.files.write_ledger import writer_of
+from graft.worker.python.process_state import inherited_environment
 
 if TYPE_CHECKING:
     from graft.worker.attempt import RunningAttempt
@@ -53,7 +54,7 @@ def extent_of(cached: CacheHit) -> Extent:
 @lru_cache(maxsize=64)
 def environment_of_run(run_id: str, started_ms: int, generation: int) -> dict[str, str]:
     """Return the environment at a run's first cached step. Libraries add to it, but not when their steps hit."""
-    return dict(os.environ)
+    return inherited_environment()
 
 
 def latest_result(

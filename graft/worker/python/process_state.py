@@ -28,6 +28,7 @@ from graft.usercode.source_tracking import is_project_code
 from graft.worker.python.current_step import INIT_LOCK, PythonStep, calling_step
 
 _DELEGATES: Final = sys.stdlib_module_names | {"dotenv"}
+_library_variables: set[tuple[str, str]] = set()
 
 SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGALRM)  # the signals that stop Graft
 
@@ -79,6 +80,11 @@ def decode_environment() -> dict[str, str]:
 @functools.lru_cache(maxsize=1)
 def _decode(environment: tuple[tuple[bytes, bytes], ...]) -> dict[str, str]:
     return {os.fsdecode(name): os.fsdecode(value) for name, value in environment}
+
+
+def inherited_environment() -> dict[str, str]:
+    """Return the environment without the variables that the libraries of steps have added to it."""
+    return {name: value for name, value in decode_environment().items() if (name, value) not in _library_variables}
 
 
 def _set_variables(before: dict[bytes, bytes]) -> None:
@@ -305,6 +311,8 @@ def _check_variable(step: PythonStep, name: str | bytes, value: str | bytes | No
     name, value = os.fsencode(name), None if value is None else os.fsencode(value)
     origin, module_file = _origin()
     if step.keep_variable and (origin == "import" or (step.shares_host and origin == "library")):
+        if value is not None and name not in os.environb and not (module_file and is_project_code(module_file)):
+            _library_variables.add((os.fsdecode(name), os.fsdecode(value)))
         step.keep_variable(name, value, module_file)
     elif step.shares_host and origin == "flow" and os.environb.get(name) != value:
         alternative = "set it at the top of the module, pass the value as an argument, or use `env=` for a subprocess"
