@@ -264,6 +264,11 @@ def test_steps_run_exactly_where_the_oracle_allows(count):
     assert {("failed", "runs"), ("expired", "runs")} <= covered.keys(), covered
 
 
+@pytest.mark.parametrize("seed", [3693, 3920, 5013])
+def test_the_compiler_allows_for_a_handler_that_only_may_lift_a_blocker(seed):
+    list(check(seed, is_strict=True))
+
+
 def test_every_skip_merges_in_a_run_that_is_not_strict():
     covered = {case for seed in range(100) for case in check(seed, is_strict=False)}
     assert {verdict for _, verdict in covered} == {"runs"}

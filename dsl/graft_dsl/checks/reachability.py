@@ -11,7 +11,7 @@ from functools import cache
 
 from attrs import define, field
 
-from graft.plan.blocking import NO_BLOCKERS, UNHANDLED, Blockers, of_expired_wait
+from graft.plan.blocking import NO_BLOCKERS, UNHANDLED, Blockers, expiry_of, of_expired_wait
 from graft.plan.joins import DEFAULT_JOIN, Join
 from graft_dsl.checks.joins import Outcome, Outcomes, may_not_start, may_start, waits_for_all
 from graft_dsl.declarations import BlockDecl, FlowDecl, NodeDecl
@@ -28,10 +28,14 @@ _ANY_OUTCOME: Outcomes = frozenset({"ok", "bad", "skipped", "open"})
 
 
 def mark_skippable(block: BlockDecl, *, is_strict: bool) -> None:
-    """Set `contained`, `skippable`, `skips_plainly`, `blockers` and `fate` on the nodes of a sorted block."""
+    """Record on each node of a sorted block how it can fail, be skipped or be blocked."""
     for node in block.order:
         node.contained = node.keys.get("on_failure") == "continue" or bool(node.keys.get("catch"))
         incoming = _incoming_blockers(node) if is_strict else NO_BLOCKERS
+        if _join_of(node) == "any_failed":  # It does not wait for the handlers among its dependencies.
+            incoming = incoming._replace(handled=())
+        own = frozenset([*map(expiry_of, _read_waits(node)), *([node.index] if node.caught else [])])
+        node.may_handle = own.union(*(other.may_handle for other in (*node.needed, *node.caught)))
         may_not_join = _may_not_join(node) or bool(_active_blockers(node, incoming))
         node.skippable = has_own_skip(node) or may_not_join
         node.skips_plainly = _skips_plainly(node) if is_strict else node.skippable
@@ -152,7 +156,7 @@ def _implied(node: NodeDecl, implies: dict[NodeDecl, bool]) -> bool:
     """Return whether `node` requires the success of a dependency marked in `implies`."""
     if not any(map(implies.get, node.needed)):
         return False
-    active = _active_blockers(node, _incoming_blockers(node)._replace(direct=()))
+    active = _active_blockers(node, _incoming_blockers(node)._replace(direct=())) - node.may_handle
     outcomes = []
     for need in node.needed:
         possible = _outcomes(need, ok=False if implies[need] else None, is_open=True)
