@@ -40,8 +40,8 @@ OTHER_NUMBERS = set(
     cost counts cursor earlier end every_ms failed failures final_file_bytes first first_index generation
     heard_seconds hourly_cost incarnation index jitter_ms key_count lag_entries lag_seconds last last_index
     later left_out length limit live_runs map_done map_total match max_active_runs max_files max_steps
-    max_stored_bytes metrics missed missing_files mode next number offset offsets omitted other_names parked
-    parked_runs pending period_ms pid queued rejected remaining_ms repeats replaced resources restarts rounds
+    max_stored_bytes metrics missed missed_before missing_files mode next number offset offsets omitted other_names
+    parked parked_runs pending period_ms pid queued rejected remaining_ms repeats replaced resources restarts rounds
     running running_steps schedule_count scopes seq size sizes slots start start_nonce started state_hash
     steps_without_worker store_quota_bytes store_used_bytes stored_bytes succeeded taken template term tolerated
     took_ms total trigger_count unfinished unserved update_number upgrades used usual value version waiting

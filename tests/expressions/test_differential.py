@@ -90,6 +90,7 @@ def test_results_match_python(tree: Tree, environment: dict[str, Any]) -> None:
     except ExpressionError as error:
         value = error
     if isinstance(value, ExpressionError):
+        assume("no fields: `count`" not in value.message)  # Python finds the method of a string or a list.
         limited = any(limit in value.message for limit in LIMITS)
         assert isinstance(expected, Exception) or limited, (text, expected, value)
     else:

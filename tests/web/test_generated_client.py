@@ -97,6 +97,7 @@ ARGUMENTS = {
     "list_items": {"path": "each"},
     "pause_run": {"run_id": "paused"},
     "preview_table": {"run_id": "frames", "path": "table"},
+    "put_schedule": {"name": "f:acme", "body": {"cron": "0 6 1 1 *"}},
     "reject_step": {"run_id": LIVE, "body": {"path": "ask"}},
     "remove_flow": {"name": "talk"},
     "delete_run": {"run_id": FAILED},
