@@ -64,9 +64,10 @@ def test_matrix_survives_a_crash_a_resume_and_a_retry(root):
     assert not leftovers()
 
     (project / "schema.sql").write_text(schema)
-    code, out, err = graft_process("retry", "r", cwd=project, env=env)
+    assert "has stale steps: schema.sql" in graft_process("retry", "r", cwd=project, env=env)[2]
+    code, out, err = graft_process("retry", "r", "--stale", "rerun", cwd=project, env=env)
     assert code == 0, err
     assert json.loads(out) == {"passed": 4}
-    assert calls() == {"overdraft": 4, "transfer": 4}
+    assert calls() == {"overdraft": 4, "transfer": 6}
     assert (project / "out/schema.sql").exists()
     assert not leftovers()

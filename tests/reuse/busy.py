@@ -79,7 +79,10 @@ class User:
         )
         output = process.stdout.decode().partition("\n  graft ")[0]  # without the suggested commands
         self._transcript.append(f"$ graft {shlex.join(arguments)}\n{output}")
-        if process.returncode not in (0, 1, 3):
+        if process.returncode == 2 and "$GRAFT_SCRATCH, which" in output and "--stale" not in arguments:
+            self.remedies.append("--stale rerun")
+            await self._call(*arguments, "--stale", "rerun")
+        elif process.returncode not in (0, 1, 3):
             self._fail(f"the command exited with {process.returncode}")
 
     async def get_local_outputs(self) -> None:
