@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, aclosing, contextmanager, nullcontext, suppress
 from functools import partial
 from operator import methodcaller
-from typing import IO, Any, Protocol, cast
+from typing import IO, Any, cast
 
 import trio
 
@@ -55,8 +55,8 @@ IDLE_SECONDS = 0.1  # inactivity after which the run counts as blocked
 RECHECK_SECONDS = 2.0  # until a run that only seemed blocked is read again
 
 
-class Screen(Protocol):
-    """A progress display. An empty `notify` clears the last message, where possible."""
+class Screen:
+    """A progress display. This base discards everything, and is used once the output stream has failed."""
 
     def event(self, event: EventView, line: Line) -> None: ...
 
@@ -69,29 +69,14 @@ class Screen(Protocol):
     def draw(self) -> None:
         """Refresh the display. Called several times per second."""
 
-    def notify(self, spans: list[Span]) -> None: ...
+    def notify(self, spans: list[Span]) -> None:
+        """Show a message. An empty one clears the last, where possible."""
 
     def finish(self) -> None:
         """Flush pending output before something else is printed."""
 
 
-class NullScreen:
-    """A display that discards everything, used once the output stream has failed."""
-
-    def event(self, event: EventView, line: Line) -> None: ...
-
-    def progress(self, update: StepProgress) -> None: ...
-
-    def lines(self, lines: list[LogLine]) -> None: ...
-
-    def draw(self) -> None: ...
-
-    def notify(self, spans: list[Span]) -> None: ...
-
-    def finish(self) -> None: ...
-
-
-class JsonScreen:
+class JsonScreen(Screen):
     def __init__(self, run_id: str, event_count: int) -> None:
         self._run_id = run_id
         self._event_count = event_count
@@ -100,8 +85,6 @@ class JsonScreen:
     def event(self, event: EventView, line: Line) -> None:
         self._event_count += 1
         self._queue.add(to_json(event_record(event, self._event_count)))
-
-    def progress(self, update: StepProgress) -> None: ...
 
     def lines(self, lines: list[LogLine]) -> None:
         for line in lines:
@@ -118,7 +101,7 @@ class JsonScreen:
             note("".join(text for text, _ in spans))
 
 
-class PlainScreen:
+class PlainScreen(Screen):
     """A line-oriented display. In quiet mode it shows only messages and step output."""
 
     def __init__(self, board: Board, run_id: str, origin_ms: int, verbosity: Verbosity) -> None:
@@ -153,7 +136,7 @@ class PlainScreen:
             self._write(spans)
 
 
-class LiveScreen:
+class LiveScreen(Screen):
     """The live tree, with messages below it and step output above it."""
 
     def __init__(self, board: Board, run_id: str, origin_ms: int, verbosity: Verbosity) -> None:
@@ -176,8 +159,6 @@ class LiveScreen:
     def event(self, event: EventView, line: Line) -> None:
         if self._verbose:
             self._events.event(event, line)
-
-    def progress(self, update: StepProgress) -> None: ...
 
     def lines(self, lines: list[LogLine]) -> None:
         self._above += [format_log_line(self._board, line) for line in lines]
@@ -385,7 +366,7 @@ class _Follower:
             what(self._screen)
         except OSError:  # an output failure must not affect the run
             silence_broken_pipes()
-            self._screen = NullScreen()
+            self._screen = Screen()
 
     async def _cancel_on_request(self) -> None:
         await self._cancel_requested.wait()

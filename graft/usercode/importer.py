@@ -22,6 +22,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
+from graft.errors import UsageError
 from graft.usercode.by_value.files import is_by_value
 from graft.usercode.registry import registered_nodes
 from graft.usercode.source_tracking import is_project_code, loaded_sources, track_directory, track_loaded_modules
@@ -58,6 +59,16 @@ def _registered_target(name: str) -> str:
         return known[name].target
     hint = did_you_mean(name, known) or "use `module:name` for a function or class next to the flow"
     raise TargetProblem(f"no package registers a node type `{name}`", type="python.ValueError", hint=hint)
+
+
+def import_or_refuse(target: str, base: Path) -> Any:
+    """Like `import_target`, but raises UsageError."""
+    try:
+        return import_target(target, base)
+    except TargetProblem as problem:
+        raise UsageError(problem.message, hint=problem.hint or None) from None
+    except Exception as error:
+        raise UsageError(f"`{target}` cannot be imported: {type(error).__name__}: {error}") from error
 
 
 def import_target(target: str, base: Path) -> Any:

@@ -281,14 +281,9 @@ def load_models(simulation: Simulation) -> dict[str, Callable[[], ServiceModel]]
 
 
 def _load(target: str, base: Path) -> Callable[[], ServiceModel]:
-    from graft.usercode.importer import TargetProblem, import_target  # few flows have custom models
+    from graft.usercode.importer import import_or_refuse  # few flows have custom models
 
-    try:
-        model_class = import_target(target, base)
-    except TargetProblem as problem:
-        raise UsageError(problem.message, hint=problem.hint or None) from None
-    except Exception as error:
-        raise UsageError(f"the model `{target}` cannot be imported: {type(error).__name__}: {error}") from error
+    model_class = import_or_refuse(target, base)
     if not isinstance(model_class, type) or not callable(getattr(model_class, "handle", None)):
         raise UsageError(f"`{target}` is not a model", hint="a model is a class with `def handle(self, effect)`")
     return partial(_guarded, target, model_class)

@@ -28,7 +28,7 @@ from graft.sim.patches import patched
 from graft.sim.services.proxy import start_proxy, stop_proxy
 from graft.sim.services.servers import provide_servers
 from graft.usercode import importer
-from graft.usercode.importer import TargetProblem, import_module, import_target
+from graft.usercode.importer import TargetProblem, import_module, import_or_refuse
 
 shutdown: Final = ExitStack()
 """The cleanup that is due after the last run of this process, while its services are still there."""
@@ -92,12 +92,7 @@ def import_object(target: str, base: Path) -> Any:
     """Import `module:name`, confined if imports are. Raises `UsageError`."""
     base = base.resolve()
     with importing(target):
-        try:
-            return import_target(target, base)
-        except TargetProblem as problem:
-            raise UsageError(problem.message, hint=problem.hint or None) from None
-        except Exception as error:
-            raise UsageError(f"`{target}` cannot be imported: {type(error).__name__}: {error}") from error
+        return import_or_refuse(target, base)
 
 
 def _import_to_compile(target: str, name: str, base: Path) -> Any:

@@ -14,10 +14,10 @@ import click
 from graft.api import exit_codes
 from graft.api.operations import Resume, Retry
 from graft.api.protocol import RunReader, Service, last_event
-from graft.cli.options.common import SingleUseOption, reason_option
+from graft.cli.options.common import reason_option
 from graft.cli.options.location import location_options
 from graft.cli.options.run_filters import Selector, ended_before_option, reject_bulk_options, selector_options
-from graft.cli.options.runs import StepName, continuing_options, force_option, run_argument, stale_option
+from graft.cli.options.runs import StepName, continuing_options, force_option, node_option, run_argument, stale_option
 from graft.cli.options.verbosity import Verbosity, verbosity_options
 from graft.cli.read_session import read
 from graft.cli.render.terminal import note, warn
@@ -147,14 +147,7 @@ async def _preview(source: RunReader, run: str | None, policy: OnStale | None, l
 @click.command("retry")
 @run_argument(required=False)
 @click.argument("step", metavar="[STEP]", required=False, type=StepName())
-@click.option(
-    "--from",
-    "from_node",
-    cls=SingleUseOption,
-    type=StepName(),
-    metavar="NODE",
-    help="Rerun NODE (a path) and everything downstream of it.",
-)
+@node_option("--from", "from_node", help="Rerun NODE (a path) and everything downstream of it.")
 @click.option("--failed", is_flag=True, help="Rerun the steps that did not succeed (the default).")
 @click.option("--upgrade", is_flag=True, help="Use the current deployed version of the run's flow.")
 @selector_options("failing run")
