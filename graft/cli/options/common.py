@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 
 import click
 
-from graft.cli.options.runs import Utf8String
+from graft.cli.options.runs import StepName, Utf8String
 from graft.errors import UsageError
 from graft.use_cases.flows.loading import ALLOW_OUTSIDE
 
@@ -29,6 +29,11 @@ class SingleUseOption(click.Option):
                 hint="start from a step upstream of all of them, or put them in one group",
             )
         return values[0] if values else None
+
+
+def node_option(*names: str, help: str) -> Callable[[F], F]:
+    """Add an option that takes one step."""
+    return click.option(*names, cls=SingleUseOption, type=StepName(), metavar="NODE", help=help)
 
 
 def reason_option(place: str = "the run's history") -> Callable[[F], F]:

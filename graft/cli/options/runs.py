@@ -9,7 +9,6 @@ import click
 
 from graft.api.json_records import walk_steps
 from graft.api.repairs import STALE_VARIABLE
-from graft.cli.options.common import SingleUseOption
 from graft.cli.options.location import F, add_options
 from graft.errors import GraftError
 from graft.namespaces import DEFAULT_NAMESPACE
@@ -127,11 +126,6 @@ class StepName(TextType):
         from click.shell_completion import CompletionItem
 
         return [CompletionItem(name) for name in names if name.startswith(incomplete)][:MAX_COMPLETIONS]
-
-
-def node_option(*names: str, help: str) -> Callable[[F], F]:
-    """Add an option that takes one step."""
-    return click.option(*names, cls=SingleUseOption, type=StepName(), metavar="NODE", help=help)
 
 
 def _steps_before(ctx: click.Context) -> list[str]:

@@ -18,7 +18,7 @@ from graft.cli.render.table import print_table
 from graft.cli.render.terminal import out
 from graft.engine.driver.state.reason_formatting import display_reason
 from graft.plan.quantities import render_amount
-from graft.statuses import APPROVAL, FINAL, MANUAL, PARKED, PEER
+from graft.statuses import FINAL, MANUAL, PARKED, PEER
 from graft.use_cases.cluster.members import member_health
 from graft.utilities.safe_text import plain_text
 
@@ -182,7 +182,7 @@ def run_row(summary: RunSummary, now: int, *, waiting: bool, unicode: bool, reas
         (f"{styles.symbol(status, unicode=unicode)} {label}", styles.style(status)),
         (formatting.timestamp(summary.started_at), "dim"),
         (formatting.duration(summary.took_ms(now)), "dim"),
-        *([(display_reason(waits_for).replace(2 * APPROVAL, APPROVAL), "yellow")] if waiting else []),  # step, kind
+        *([(display_reason(waits_for), "yellow")] if waiting else []),
     ]
 
 

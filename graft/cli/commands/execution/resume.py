@@ -14,10 +14,10 @@ import click
 from graft.api import exit_codes
 from graft.api.operations import Resume, Retry
 from graft.api.protocol import RunReader, Service, last_event
-from graft.cli.options.common import reason_option
+from graft.cli.options.common import node_option, reason_option
 from graft.cli.options.location import location_options
 from graft.cli.options.run_filters import Selector, ended_before_option, reject_bulk_options, selector_options
-from graft.cli.options.runs import StepName, continuing_options, force_option, node_option, run_argument, stale_option
+from graft.cli.options.runs import StepName, continuing_options, force_option, run_argument, stale_option
 from graft.cli.options.verbosity import Verbosity, verbosity_options
 from graft.cli.read_session import read
 from graft.cli.render.terminal import note, warn

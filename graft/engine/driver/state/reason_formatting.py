@@ -124,6 +124,7 @@ def _phrase_pattern() -> re.Pattern[str]:
 
 def display_reason(text: str) -> str:
     """Reword a reason for display. Do not match on the result or put it in JSON output."""
+    text = text.replace(2 * APPROVAL, APPROVAL, 1)  # The step is named after its kind.
     if text.endswith(_LEFT_OUT) and not _USER_TEXT.search(text):
         text = text.removesuffix(_LEFT_OUT) + _SHOWN_LEFT_OUT
     end = prefix.end() if (prefix := _USER_TEXT.search(text)) else len(text)
