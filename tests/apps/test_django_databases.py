@@ -177,7 +177,8 @@ OWN_TRANSACTION = """
             for cancel in (app.cancel, async_to_sync(app.acancel)):
                 raises(UsageError, "enqueued in this transaction", cancel, run.id, missing_ok=True)
     with atomic():
-        raises(UnknownRun, "has not arrived", app.cancel, runs[0].id)
+        raises(UsageError, "holds SQLite's write lock", app.cancel, runs[0].id)
+    raises(UnknownRun, "has not arrived", app.cancel, runs[0].id)
 """
 MANUAL_SAVEPOINTS = """
     from jobs import app, echo
@@ -297,6 +298,18 @@ def test_by_default_a_start_survives_its_process(site, vendor, request):
     site.worker("jobs:app", **settings)
     program = "    import graft, jobs\n    assert graft.get_run(alias='first').result() == 'a\\0'"
     site.python(SET_UP + program, **settings)
+
+
+def test_a_lookup_does_not_wait_for_a_relay_that_it_locks_out(site):
+    program = """
+    import graft, jobs, pytest
+    call_command("migrate", verbosity=0)
+    with atomic():
+        jobs.echo.using(alias="a").enqueue(1)
+    with atomic(), pytest.raises(graft.errors.UnknownRun, match="holds SQLite's write lock"):
+        graft.get_run(alias="a")
+    """
+    site.python(SET_UP + program, **variables(DATABASES={"default": EXCLUSIVE}))
 
 
 @pytest.mark.parametrize(
