@@ -1,4 +1,4 @@
-"""The identity of the Git repository from which an unnamed flow is deployed or scheduled."""
+"""The identity of the Git repository, or else the directory, from which an unnamed flow is deployed or scheduled."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from graft.plan import Plan
-from graft.plan.flow_paths import flow_path, with_repository
+from graft.plan.flow_paths import flow_path, path_digest, with_repository
 
 
 def identify_repository(plan: Plan, directory: Path) -> Plan:
@@ -16,8 +16,10 @@ def identify_repository(plan: Plan, directory: Path) -> Plan:
 
     No one mark survives every copy: a shallow clone lacks the first commit, and a new repository has no remote.
     """
-    if not flow_path(plan) or not (top := _git(directory, "rev-parse", "--show-toplevel")):
+    if not flow_path(plan):
         return plan
+    if not (top := _git(directory, "rev-parse", "--show-toplevel")):
+        return with_repository(plan, [path_digest(ascii(str(directory.resolve()))).hex()])
     # Only the end of the URL is the same for SSH and HTTPS, and the rest may hold a password.
     remote = _git(directory, "remote", "get-url", "origin") or top
     marks = [re.split("[/:]", remote.removesuffix(".git").rstrip("/"))[-1]]

@@ -188,4 +188,16 @@ def test_only_a_copy_of_the_same_repository_replaces_its_flow(graft, services, t
         assert graft(*command.split(), f"{copy}/flow.toml").code == 0
     result = graft(*command.split(), "web/flow.toml")
     assert result.code == 2
-    assert "would replace flow.toml of another repository" in result.err
+    assert "would replace flow.toml of another directory or repository" in result.err
+
+
+@pytest.mark.parametrize("command", ["deploy", "schedule add"])
+def test_a_namesake_directory_outside_a_repository_replaces_nothing(graft, services, command):
+    for service in ("api", "web"):
+        Path(f"{service}/flows").mkdir()
+        Path(f"{service}/flow.toml").rename(f"{service}/flows/flow.toml")
+    for _ in range(2):
+        assert graft(*command.split(), "api/flows").code == 0
+    result = graft(*command.split(), "web/flows")
+    assert result.code == 2
+    assert "would replace flows/flow.toml of another directory" in result.err
