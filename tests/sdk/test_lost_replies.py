@@ -20,16 +20,18 @@ def lose_reply(flows, monkeypatch):
     submit = engines.submit
 
     def arrange(is_over):
-        calls = []
+        lost = []
 
         def submit_and_lose(location, request, deliver):
             def lose(reply):
-                deliver(("lost", None, reply[2]) if reply[0] in ("result", "error") else reply)
+                if reply[0] in ("result", "error"):
+                    lost.append(reply)
+                    reply = ("lost", None, reply[2])
+                deliver(reply)
 
             if pickle.loads(request).method not in ("retry", "cancel", "submit"):
                 return submit(location, request, deliver)
-            calls.append(request)
-            if len(calls) == 1:
+            if not lost:  # A call can also be lost for real, before its effect, if an idle engine exits.
                 return submit(location, request, lose)
             until_sync(is_over)
             return submit(location, request, deliver)

@@ -274,7 +274,7 @@ def test_suites_with_temporary_directories_hit_on_their_second_run(chain, write,
         write(f"{name}/test_{name}.py", "def test(tmp_path): (tmp_path / 'x').write_text('')")
     run = chain(**{name: f"{sys.executable} -m pytest -q {name}" for name in "ab"})
     run()
-    assert run() == {"a", "b"}
+    assert run() == {"a", "b"}, run.messages
 
 
 @pytest.mark.parametrize("directory", [".mypy_cache", ".ruff_cache"])
