@@ -24,15 +24,15 @@ nox.options.error_on_missing_interpreters = False
 nox.options.sessions = ["lint", "layers", "types", "pure"]
 
 PYTHON = ["graft", "dsl", "tests", "examples", "fuzz", "docs", "noxfile.py"]
-PYTHONS = ["3.11", "3.12", "3.13", "3.14", "3.15"]
+PYTHONS = ["3.14", "3.15"]
 SMOKE = ["tests/transport/test_loop.py", "tests/repository/test_pythons.py"]
 EVERY_TIER = ("-m", "quick or not quick")  # Without a selection, pytest runs only the quick tier.
 DIST = Path("dist")
 STATIC = Path("graft/web/static")
 LINT_CACHE = Path(os.environ.get("XDG_CACHE_HOME") or "~/.cache").expanduser() / "graft-lint"
 # Generated code runs on newer protobuf runtimes only, so this is the oldest one that Graft supports. It is isolated
-# from uv.lock, which it would hold back.
-PROTOC = ("uv", "run", "--isolated", "--no-project", "--with=grpcio-tools==1.76.0", "-m", "grpc_tools.protoc")
+# from uv.lock, which it would hold back, and has no wheel for Python 3.15.
+PROTOC = ("uv", "run", "--isolated", "--no-project", "--python=3.14", "--with=grpcio-tools==1.76.0")
 RESTATE_SERVER = "@restatedev/restate-server@1.8.1"
 CONSTRAINTS = Path("constraints.txt")
 CONSTRAINTS_HEAD = (
@@ -43,7 +43,7 @@ os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # uv installs no bytecode, so e
 
 # pyenv keeps its Pythons off the path.
 PYENV = Path(os.environ.get("PYENV_ROOT", "~/.pyenv")).expanduser()
-os.environ["PATH"] = os.pathsep.join([os.environ["PATH"], *map(str, sorted(PYENV.glob("versions/3.1[1-4].*/bin")))])
+os.environ["PATH"] = os.pathsep.join([os.environ["PATH"], *map(str, sorted(PYENV.glob("versions/3.1[45].*/bin")))])
 
 
 @nox.session
@@ -101,7 +101,7 @@ def generated(session: nox.Session) -> None:
         shutil.copy(protos / "records.proto", target / protos)  # fields keep their numbers
     session.run("python", "-m", "tests.api.proto_schema", str(target / protos / "records.proto"))
     kinds = [f"--{kind}_out={target}" for kind in ("python", "pyi")]
-    session.run(*PROTOC, "-I.", *kinds, *map(str, sorted(protos.glob("*.proto"))))
+    session.run(*PROTOC, "-m", "grpc_tools.protoc", "-I.", *kinds, *map(str, sorted(protos.glob("*.proto"))))
     for file in [protos / "records.proto", *sorted(protos.glob("*_pb2.py*"))]:
         if (target / file).read_bytes() != file.read_bytes():
             session.error(f"{file} is out of date: nox -s generated -- --write")

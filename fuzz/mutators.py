@@ -107,5 +107,5 @@ def mutate_input(name: str, data: bytes, rng: Random) -> bytes | None:
     """Mutate one value in an input for target `name`. Return None if decoding or re-encoding fails."""
     try:
         return MUTATORS[name](data, rng)
-    except (ValueError, TypeError, AttributeError, OverflowError, RecursionError, ConfigSyntaxError, InvalidFlow):
+    except ValueError, TypeError, AttributeError, OverflowError, RecursionError, ConfigSyntaxError, InvalidFlow:
         return None

@@ -183,7 +183,7 @@ def workflow(data: bytes) -> None:
     """Check that an imported GitHub Actions workflow yields a syntactically valid flow file."""
     try:
         draft = import_workflow(parse(data.decode("utf-8", "replace"), "yaml").tree, "ci")
-    except (ConfigSyntaxError, UsageError):
+    except ConfigSyntaxError, UsageError:
         return
     _check_syntax(draft.text())
 
@@ -233,7 +233,7 @@ def protobuf(data: bytes) -> None:
 def _check_record(kind: type, message: Any) -> None:
     try:
         record: Any = unpack(kind, message)
-    except (ValueError, PlanError):
+    except ValueError, PlanError:
         return
     decoded = message.FromString(pack(record).SerializeToString())
     assert repr(unpack(kind, decoded)) == repr(record)

@@ -73,7 +73,7 @@ def check_zone(name: str) -> None:
     """Raise ValueError if the time zone is unknown."""
     try:
         _zone(name)
-    except (OSError, ValueError, KeyError):
+    except OSError, ValueError, KeyError:
         raise ValueError("no such time zone") from None
 
 

@@ -33,7 +33,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, TypeVarTuple, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVarTuple, cast
 from weakref import WeakKeyDictionary
 
 import msgspec
@@ -62,8 +62,6 @@ if TYPE_CHECKING:
 
 __all__ = ["TransactionError", "ahas_committed", "atransact", "create_outbox", "has_committed", "prune", "transact"]
 
-T = TypeVar("T")
-Connection = TypeVar("Connection")
 Arguments = TypeVarTuple("Arguments")
 
 MAX_RESULT_BYTES: Final = 1 << 20
@@ -105,7 +103,7 @@ _names: Final[WeakKeyDictionary[Context, set[object]]] = WeakKeyDictionary()  # 
 _busy_connections: Final[set[object]] = set()  # by `id`
 
 
-def transact(
+def transact[Connection, *Arguments, T](
     ctx: Context,
     connection: Connection,
     body: Callable[[Connection, *Arguments], T],
@@ -138,7 +136,7 @@ def transact(
     return cast("T", run_sync(_transact(ctx, _adapt(connection, is_async=False), body, args, name, schema)))
 
 
-async def atransact(
+async def atransact[Connection, *Arguments, T](
     ctx: Context,
     connection: Connection,
     body: Callable[[Connection, *Arguments], Awaitable[T]],

@@ -441,7 +441,7 @@ def _describe_part(part: messages.ModelRequestPart) -> RequestPart | None:
         return None
     try:
         text = part.model_response_str() if isinstance(part, messages.ToolReturnPart) else part.model_response()
-    except (ValueError, TypeError):  # reporting this is up to the model's step
+    except ValueError, TypeError:  # reporting this is up to the model's step
         text = "[a value that has no JSON form]"
     if part.tool_name is None:
         return RequestPart("correction", text)

@@ -33,7 +33,7 @@ async def refund(order: str) -> str:
     graft.publish(question=f"Refund {order}?")
     try:
         await approval(f"Refund {order}?", name="review", timeout="3d")
-    except (graft.StepRejected, TimeoutError):
+    except graft.StepRejected, TimeoutError:
         return "declined"
     finally:
         graft.publish(question=None)

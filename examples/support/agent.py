@@ -42,7 +42,7 @@ async def use_tool(name: str, order: str) -> dict:
         return await refund(order)
     except KeyError:
         return {"error": "no such order"}
-    except (StepRejected, TimeoutError):
+    except StepRejected, TimeoutError:
         return {"refused": True}
 
 

@@ -24,7 +24,7 @@ class SocketDirectory:
         path = self._path(address)
         try:
             await (await self.connect(address)).aclose()
-        except (FileNotFoundError, ConnectionRefusedError):
+        except FileNotFoundError, ConnectionRefusedError:
             path.unlink(missing_ok=True)  # left by an earlier listener
         else:
             raise OSError(errno.EADDRINUSE, f"{path} is in use")

@@ -34,7 +34,7 @@ async def window(count: int = 6, size: int = 2, first: int = 0, running: tuple[s
         run = await graft.aget_run(run_id)
         try:
             await run.result()
-        except (graft.RunFailed, graft.RunCancelled):
+        except graft.RunFailed, graft.RunCancelled:
             failed += 1
         in_flight.remove(run_id)
         slots.release()

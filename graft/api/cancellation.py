@@ -29,7 +29,7 @@ async def submit_cancel(
     """Submit a cancellation. With `missing_ok`, a refusal is raised only if the run is unfinished."""
     try:
         await submit(cancel)
-    except (RunConflict, UnknownRun):
+    except RunConflict, UnknownRun:
         # A refusal may have another reason, such as an unknown step or a concurrent retry.
         if not missing_ok or await _is_unfinished(cancel.run_id, summary):  # noqa: ASYNC120
             raise

@@ -28,6 +28,6 @@ def format_django_arguments(params: Mapping[str, Any]) -> str | None:
         args, kwargs = msgspec.json.decode(call.arguments, type=tuple[list[Any], dict[str, Any]])
         positional = [msgspec.json.encode(value).decode() for value in args]
         named = [f"{name}={msgspec.json.encode(value).decode()}" for name, value in kwargs.items()]
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return None
     return ", ".join(positional + named)

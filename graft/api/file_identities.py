@@ -31,7 +31,7 @@ def identify_files(paths: Iterable[Path]) -> list[FileIdentity]:
 def _identify(path: Path) -> FileIdentity:
     try:
         status = os.stat(path)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return FileIdentity()
     inode = f"{status.st_dev}:{status.st_ino}"
     if stat.S_ISREG(status.st_mode):

@@ -191,5 +191,5 @@ class Membership(Protocol):
     async def key_status(self) -> KeyStatus: ...
     async def rotate_keys(self) -> KeyStatus: ...
 
-    def backup(self, *, with_files: bool = True) -> AsyncGenerator[bytes, None]:
+    def backup(self, *, with_files: bool = True) -> AsyncGenerator[bytes]:
         """Yield a backup of the state and the stored files that it refers to."""

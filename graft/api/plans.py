@@ -65,7 +65,7 @@ def _check(record: Any) -> None:
         elif hint.startswith("Type"):
             try:
                 is_type = parse_type(render_type(value)) == value
-            except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
+            except ValueError, TypeError, LookupError, AttributeError, RecursionError:
                 is_type = False
             if not is_type:
                 raise PlanError(f"invalid plan: {repr(value)[:80]} is not a type")

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 from attrs import evolve
 
@@ -58,7 +58,6 @@ if TYPE_CHECKING:
 
 MAX_SUGGESTION_RUNS = 200  # recent runs to search for a suggestion
 
-OperationT = TypeVar("OperationT", bound=Operation)
 
 OnMemberLost = Callable[[str, str], None]
 """A callback that receives the name of a member whose logs are unavailable, and the reason."""
@@ -77,7 +76,7 @@ class RunReader(Protocol):
     async def list(
         self, limit: int | None = None, *, prefix: str = "", name: str = "", hooks: bool = False
     ) -> Sequence[RunSummary]: ...
-    def find(self, query: RunQuery, limit: int | None = None) -> AsyncGenerator[RunSummary, None]: ...
+    def find(self, query: RunQuery, limit: int | None = None) -> AsyncGenerator[RunSummary]: ...
     async def find_page(self, query: RunQuery, limit: int, below: int | None = None) -> RunPage: ...
     async def live(self) -> Sequence[RunSummary]: ...
     async def resolve_alias(self, alias: str, answer_id: str = "") -> str: ...
@@ -97,15 +96,15 @@ class RunReader(Protocol):
     async def events(self, run_id: str, after: int = 0, *, step: str = "") -> Iterable[EventView]:
         """Return the history of a run or a step, oldest first. The result may be a lazy iterator."""
 
-    def event_pages(self, run_id: str) -> AsyncGenerator[Iterable[EventView], None]:
+    def event_pages(self, run_id: str) -> AsyncGenerator[Iterable[EventView]]:
         """Yield the history of a run, reading at most one page ahead."""
 
-    def watch(self, run_id: str, after: int = 0, *, brief: bool = False) -> AsyncGenerator[EventView, None]:
+    def watch(self, run_id: str, after: int = 0, *, brief: bool = False) -> AsyncGenerator[EventView]:
         """Yield events as they happen, until the run finishes or no process is running it."""
 
     def logs(
         self, run_id: str, path: str | None = None, *, follow: bool = False, lost: OnMemberLost = ignore_lost
-    ) -> AsyncGenerator[LogLine, None]: ...
+    ) -> AsyncGenerator[LogLine]: ...
 
     async def inspect(self, query: Inspection[R]) -> R:
         """Return a bounded part of a run: its outline, or a page of items or events. Large values are summarized."""
@@ -114,7 +113,7 @@ class RunReader(Protocol):
     async def artifacts(self, run_id: str) -> Sequence[ArtifactView]: ...
     async def final_files(self, run_id: str) -> Sequence[ArtifactView]: ...
     async def read_final_file(self, run_id: str, sha256: str, offset: int = 0) -> bytes: ...
-    def file(self, sha256: str, offset: int = 0) -> AsyncGenerator[bytes, None]: ...
+    def file(self, sha256: str, offset: int = 0) -> AsyncGenerator[bytes]: ...
 
     async def inbox(self, run_id: str = "") -> Sequence[InboxItem]:
         """Return what waits for a user, optionally in one run. An unknown id has no items."""
@@ -208,6 +207,6 @@ async def run_id_of(reader: RunReader, run: str, answer_id: str = "") -> str:
     return run
 
 
-async def with_run_id(reader: RunReader, operation: OperationT) -> OperationT:
+async def with_run_id[OperationT: Operation](reader: RunReader, operation: OperationT) -> OperationT:
     """Resolve the `@NAME` of an operation. A repeated signal or request goes to the run that already has it."""
     return evolve(operation, run_id=await run_id_of(reader, operation.run_id, answer_id(operation)))

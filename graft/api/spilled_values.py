@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from graft.api.runs import RunView, StepResult
     from graft.api.starts import Start
 
-OpenBlob = Callable[[str], AsyncGenerator[bytes, None]]
+OpenBlob = Callable[[str], AsyncGenerator[bytes]]
 """See `RunReader.file`."""
 MAX_INLINED_BYTES: Final = 16 << 20  # the default message limit of those clients
 
@@ -37,7 +37,7 @@ def limit_to_response(open_blob: OpenBlob) -> OpenBlob:
     """Limit what a server loads into one response for a client that predates references. Excess raises UsageError."""
     remaining = MAX_INLINED_BYTES
 
-    async def limited(sha256: str) -> AsyncGenerator[bytes, None]:
+    async def limited(sha256: str) -> AsyncGenerator[bytes]:
         nonlocal remaining
         async with aclosing(open_blob(sha256)) as chunks:
             async for chunk in chunks:

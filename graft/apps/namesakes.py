@@ -105,7 +105,7 @@ def is_stub(function: Callable[..., object]) -> bool:
     try:
         # Unlike the function, its code does not lead past a decorator, which may be the implementation.
         definition = ast.parse(textwrap.dedent(inspect.getsource(function.__code__))).body[0]
-    except (OSError, SyntaxError):
+    except OSError, SyntaxError:
         return False
     return isinstance(definition, ast.FunctionDef | ast.AsyncFunctionDef) and all(map(_is_placeholder, definition.body))
 

@@ -14,7 +14,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 from attrs import evolve
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from graft.apps.relay import Relay
     from graft_dsl.python.steps import FlowFunction
 
-Loop: TypeAlias = asyncio.AbstractEventLoop | trio.lowlevel.TrioToken | None
+type Loop = asyncio.AbstractEventLoop | trio.lowlevel.TrioToken | None
 """The event loop for async tasks. None stands for a background asyncio loop."""
 
 RESTART_SECONDS: Final = 5.0  # after the worker has failed

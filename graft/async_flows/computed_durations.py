@@ -70,5 +70,5 @@ def _has_expired(value: Any) -> bool:
 def _milliseconds(value: Any) -> float | None:
     try:
         return to_seconds(value) * 1000
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         return None

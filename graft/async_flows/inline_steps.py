@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextvars import copy_context
-from typing import Any, Final, TypeVar, cast, overload
+from typing import Any, Final, cast, overload
 
 from graft.async_flows import current
 from graft.async_flows.calls import create_step, refuse_options
@@ -14,8 +14,6 @@ from graft.errors import UsageError
 from graft.stored_names import keep_released_names
 from graft_dsl.python.recording import in_async_flow
 from graft_dsl.python.steps import task
-
-R = TypeVar("R")
 
 # A closure runs where its coroutine is, and has no code that a cache could identify.
 _REFUSED_OPTIONS: Final = ("cache", "event_loop", "executor", "executor_options", "isolation")
@@ -28,9 +26,11 @@ def inline(key: Any = None) -> Any:
 
 
 @overload
-def step(name: str, function: Callable[..., Awaitable[R]], /, *, key: Any = None, **options: Any) -> Awaitable[R]: ...
+def step[R](
+    name: str, function: Callable[..., Awaitable[R]], /, *, key: Any = None, **options: Any
+) -> Awaitable[R]: ...
 @overload
-def step(name: str, function: Callable[..., R], /, *, key: Any = None, **options: Any) -> Awaitable[R]: ...
+def step[R](name: str, function: Callable[..., R], /, *, key: Any = None, **options: Any) -> Awaitable[R]: ...
 def step(name: str, function: Callable[..., Any], /, *, key: Any = None, **options: Any) -> Awaitable[Any]:
     """Run a closure as a step of an async flow, and record its result. Prefer a task where you can define one.
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
-from typing import Any, Generic, Literal, TypeVar, overload
+from typing import Any, Literal, overload
 
 import msgspec
 from attrs import frozen
@@ -20,8 +20,6 @@ from graft.values.json_data import encode_json
 from graft_dsl.python.recording import in_async_flow
 from graft_dsl.python.steps import Planned
 from graft_dsl.python.verbs import signal
-
-T = TypeVar("T")
 
 
 def calling_loop(caller: str) -> StepLoop:
@@ -75,7 +73,7 @@ class ReceivedRequest:
     problem: str = ""
 
 
-class Request(Generic[T]):
+class Request[T]:
     """A request from `graft.requests`. Answer it once, now or later, with `reply` or `reject`.
 
     Attributes:
@@ -135,7 +133,7 @@ class _Requests(AsyncIterator[Request[Any]]):
 
 
 @overload
-def requests(name: str, kind: type[T]) -> AsyncIterator[Request[T]]: ...
+def requests[T](name: str, kind: type[T]) -> AsyncIterator[Request[T]]: ...
 @overload
 def requests(name: str, kind: Any = Any) -> AsyncIterator[Request[Any]]: ...
 def requests(name: str, kind: Any = Any) -> AsyncIterator[Request[Any]]:

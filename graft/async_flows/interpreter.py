@@ -122,7 +122,7 @@ _phases: Final = OrderedDict.fromkeys(("start", "stop"))
 @cache
 def watch_collections() -> None:
     """Make `is_collecting` work from now on."""
-    # The callback is a built-in method, because one in Python breaks concurrent calls of `ast.parse` before 3.11.8.
+    # The callback is a built-in method, so a collection runs no Python code and switches no thread.
     gc.callbacks.append(_phases.move_to_end)  # type: ignore[arg-type]
 
 

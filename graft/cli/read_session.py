@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import AbstractContextManager, aclosing, asynccontextmanager, contextmanager, nullcontext
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from graft.api.protocol import RunReader
 from graft.cli.render.terminal import flush
@@ -22,10 +22,8 @@ from graft.utilities.coroutines import Suspended, run_sync
 
 FLUSH_TIMEOUT_SECONDS = 2.0  # time to wait for recent writes, which the owner flushes four times per second
 
-T = TypeVar("T")
 
-
-def read(location: Location, body: Callable[[RunReader], Coroutine[Any, Any, T]]) -> T:
+def read[T](location: Location, body: Callable[[RunReader], Coroutine[Any, Any, T]]) -> T:
     """Run `body` with read-only access to `location`. Raises UsageError if the data directory does not exist."""
     if location.is_remote:
         return run_async(lambda: _read_remote(location, body, stale=False))
@@ -33,7 +31,7 @@ def read(location: Location, body: Callable[[RunReader], Coroutine[Any, Any, T]]
         return _run_without_loop(body(source))
 
 
-def read_or_stale(
+def read_or_stale[T](
     location: Location, body: Callable[[RunReader], Coroutine[Any, Any, T]], *, stale: bool, quiet: bool
 ) -> T:
     """Run `body` like `read`, with support for `--stale`. `quiet` suppresses the staleness warning."""
@@ -47,7 +45,7 @@ def read_or_stale(
         return run_async(lambda: _read_remote(location, body, stale=stale, quiet=quiet))
 
 
-async def _read_remote(
+async def _read_remote[T](
     location: Location, body: Callable[[RunReader], Coroutine[Any, Any, T]], *, stale: bool, quiet: bool = False
 ) -> T:
     from graft.cli.options.stale import warn_stale
@@ -84,7 +82,7 @@ def stored_runs(
         yield StoredRuns(data, history, flush, namespace)
 
 
-def run_async(main: Callable[[], Coroutine[Any, Any, T]]) -> T:
+def run_async[T](main: Callable[[], Coroutine[Any, Any, T]]) -> T:
     import trio
 
     return trio.run(main)
@@ -113,7 +111,7 @@ def run_until_interrupted(main: Callable[[], Coroutine[Any, Any, None]]) -> None
     run_async(guarded)
 
 
-def _run_without_loop(body: Coroutine[Any, Any, T]) -> T:
+def _run_without_loop[T](body: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine that never suspends, without an event loop."""
     try:
         return run_sync(body)
@@ -121,6 +119,6 @@ def _run_without_loop(body: Coroutine[Any, Any, T]) -> T:
         raise GraftError("this command cannot run directly on a data directory") from None
 
 
-async def collect(lines: AsyncGenerator[T, None], predicate: Callable[[T], bool] = lambda _: True) -> list[T]:
+async def collect[T](lines: AsyncGenerator[T], predicate: Callable[[T], bool] = lambda _: True) -> list[T]:
     async with aclosing(lines) as stream:
         return [line async for line in stream if predicate(line)]

@@ -11,16 +11,14 @@ import inspect
 from collections.abc import AsyncGenerator, AsyncIterable, Callable, Collection, Iterable
 from contextlib import suppress
 from functools import partial, wraps
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 
 from graft.client.trio_thread import END, TrioThread
 
-T = TypeVar("T")
 
-
-def supports_asyncio(cls: type[T]) -> type[T]:
+def supports_asyncio[T](cls: type[T]) -> type[T]:
     """Forward the public async methods and streams of a class to its instance's `_thread`, if it has one."""
     for name, method in list(vars(cls).items()):
         if name.startswith("_") or not inspect.isfunction(method):
@@ -66,9 +64,7 @@ def _bind_to_loop(argument: Any) -> Any:
     return partial(loop.call_soon_threadsafe, argument) if callable(argument) else argument
 
 
-async def _iterate_in(
-    loop: asyncio.AbstractEventLoop, source: Iterable[T] | AsyncIterable[T]
-) -> AsyncGenerator[T, None]:
+async def _iterate_in[T](loop: asyncio.AbstractEventLoop, source: Iterable[T] | AsyncIterable[T]) -> AsyncGenerator[T]:
     """Yield under Trio the items of `source`, which a single task of `loop` reads on demand."""
     token, demand = trio.lowlevel.current_trio_token(), asyncio.Semaphore(0)
     send, receive = trio.open_memory_channel[T](2)  # an item and END

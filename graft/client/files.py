@@ -15,7 +15,7 @@ from graft.transport.proto import graft_pb2 as pb
 from graft.utilities.eager_waits import put
 
 
-def read_file(calls: ClientCalls, sha256: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
+def read_file(calls: ClientCalls, sha256: str, offset: int = 0) -> AsyncGenerator[bytes]:
     """Yield a stored file, resuming at the current offset if the stream breaks."""
 
     async def pump(channel: Channel, send: trio.MemorySendChannel[bytes]) -> None:

@@ -82,7 +82,7 @@ class LogMerger:
             member.is_lost = True
             self._lost(member.name, reason)
 
-    async def read(self) -> AsyncGenerator[LogLine, None]:
+    async def read(self) -> AsyncGenerator[LogLine]:
         """Yield the existing lines in time order. Raises the last error if no member responds."""
         await self._refresh()
         up = [member for member in self._members.values() if member.is_live]
@@ -95,7 +95,7 @@ class LogMerger:
         if self._failure is not None and all(member.is_lost for member in up):
             raise self._failure
 
-    async def _lines(self, member: MemberLogs, *, is_archive: bool = False) -> AsyncGenerator[LogLine, None]:
+    async def _lines(self, member: MemberLogs, *, is_archive: bool = False) -> AsyncGenerator[LogLine]:
         """Yield one member's lines until they end or the member becomes unreachable."""
         link = self._link_to(member.name)
         try:
@@ -113,7 +113,7 @@ class LogMerger:
         else:
             member.is_lost = False
 
-    async def _archived(self) -> AsyncGenerator[LogLine, None]:
+    async def _archived(self) -> AsyncGenerator[LogLine]:
         """Yield the undelivered archived lines of all members except those that are responding."""
         up = [member for member in self._members.values() if member.is_live and not member.is_lost]
         request = pb.LogsRequest(archived_except=[member.name for member in up])
@@ -132,7 +132,7 @@ class LogMerger:
             async for line in lines:
                 await put(send, line)
 
-    def follow(self) -> AsyncGenerator[LogLine, None]:
+    def follow(self) -> AsyncGenerator[LogLine]:
         """Yield new lines until the run finishes, including those of members that join or recover."""
         return background_stream(self._nursery, self._follow)
 
@@ -178,7 +178,7 @@ class LogMerger:
             raise
 
 
-async def _merge_by_time(streams: Sequence[AsyncGenerator[LogLine, None]]) -> AsyncGenerator[LogLine, None]:
+async def _merge_by_time(streams: Sequence[AsyncGenerator[LogLine]]) -> AsyncGenerator[LogLine]:
     heads: list[tuple[LogLine, int]] = []
 
     async def advance(index: int) -> None:

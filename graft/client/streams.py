@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, asynccontextmanager
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 import trio
@@ -30,8 +30,7 @@ from graft.utilities.exception_groups import first_error, raise_unwrapped, unwra
 BUFFER: Final = 256  # items
 POLL_SECONDS: Final = 0.1
 
-T = TypeVar("T")
-Pump = Callable[[Channel, "trio.MemorySendChannel[T]"], Awaitable[None]]
+type Pump[T] = Callable[[Channel, trio.MemorySendChannel[T]], Awaitable[None]]
 
 FIRST_PAGE: Final = 100  # small, so that reading the start of a long history is cheap
 PAGE: Final = 5000
@@ -39,9 +38,9 @@ NO_LIMIT: Final = 1 << 62
 END: Final = 1  # the cursor after the last page, since runs are numbered from 1
 
 
-def resumable_stream(
+def resumable_stream[T](
     link: Link, nursery: trio.Nursery, pump: Pump[T], progress: Callable[[], int]
-) -> AsyncGenerator[T, None]:
+) -> AsyncGenerator[T]:
     """Yield the items that `pump(channel, send)` sends, calling it again on a new channel after a transient error.
 
     The retry deadline starts over whenever `progress()` has changed.
@@ -51,9 +50,9 @@ def resumable_stream(
     )
 
 
-async def background_stream(
+async def background_stream[T](
     nursery: trio.Nursery, fill: Callable[[trio.MemorySendChannel[T]], Awaitable[None]]
-) -> AsyncGenerator[T, None]:
+) -> AsyncGenerator[T]:
     """Run `fill` in `nursery`, and yield the items that it sends. Its first exception is raised to the consumer."""
     send, receive = trio.open_memory_channel[T](BUFFER)
     scope = trio.CancelScope()
@@ -228,7 +227,7 @@ async def find_page(
 
 async def find_runs(
     fetch: Callable[[pb.ListRequest], Awaitable[pb.ListReply]], query: RunQuery, limit: int | None, read: pb.Read
-) -> AsyncGenerator[RunSummary, None]:
+) -> AsyncGenerator[RunSummary]:
     """Yield matching runs, newest first."""
     request = _list_request(query, read)
     remaining = NO_LIMIT if limit is None else limit
@@ -243,7 +242,7 @@ async def find_runs(
 
 async def read_events(
     fetch: Callable[[pb.EventsRequest], Awaitable[pb.EventsReply]], request: pb.EventsRequest
-) -> AsyncGenerator[list[EventView], None]:
+) -> AsyncGenerator[list[EventView]]:
     """Yield pages of events, oldest first."""
     request.limit = FIRST_PAGE
     while True:

@@ -107,7 +107,7 @@ class TrioThread:
         self._token.run_sync_soon(start)
         return await _wait(future, lambda: self._cancel(scope))
 
-    async def iterate(self, generator: AsyncGenerator[T, None]) -> AsyncGenerator[T, None]:
+    async def iterate(self, generator: AsyncGenerator[T]) -> AsyncGenerator[T]:
         """Yield the items of a Trio generator, which must not hold a cancel scope across `yield`."""
         try:
             while (item := await self.call(anext, generator, END)) is not END:
@@ -120,7 +120,7 @@ class TrioThread:
                     raise
 
 
-async def _wait(future: Future[T], on_cancel: Callable[[], None] = lambda: None) -> T:
+async def _wait[T](future: Future[T], on_cancel: Callable[[], None] = lambda: None) -> T:
     """Wait for `future` under asyncio, deferring cancellation until it is done."""
     loop, done = asyncio.get_running_loop(), asyncio.Event()
     future.add_done_callback(lambda _: loop.is_closed() or loop.call_soon_threadsafe(done.set))

@@ -7,11 +7,10 @@ everywhere, and a new one needs no plumbing.
 from __future__ import annotations
 
 import re
-from typing import Any, TypeVar
+from typing import Any
 
 import attrs
 
-R = TypeVar("R")
 UNIT = re.compile(r"_(seconds|ms|bytes|size)$")
 
 
@@ -20,7 +19,7 @@ def strip_unit(name: str) -> str:
     return UNIT.sub("", name)
 
 
-def fill(record: type[R], *sections: Any, **more: Any) -> R:
+def fill[R](record: type[R], *sections: Any, **more: Any) -> R:
     """Build a `record` from the matching settings in `sections`. Keyword arguments take precedence."""
     settings = {
         strip_unit(field.name): getattr(section, field.name)

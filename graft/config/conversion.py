@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from functools import cache
-from typing import Any, TypeVar, get_type_hints
+from typing import Any, get_type_hints
 
 import attrs
 from cattrs import Converter
@@ -27,7 +27,6 @@ from graft.config.fields import META, Every, Seconds, SecretText, SettingSpec, S
 from graft.plan import types
 from graft.utilities.suggestions import most_similar
 
-R = TypeVar("R")
 Path = tuple[str, ...]
 
 LEAVES: dict[Any, tuple[Any, str]] = {
@@ -84,7 +83,7 @@ def iter_settings(record: type, path: Path = ()) -> Iterator[Leaf]:
             yield Leaf((*path, field.name), type_, default, field.metadata.get(META, UNDECLARED))
 
 
-def structure(tree: Mapping[str, Any], record: type[R]) -> tuple[R | None, list[Violation]]:
+def structure[R](tree: Mapping[str, Any], record: type[R]) -> tuple[R | None, list[Violation]]:
     """Return `(settings, [])` if `tree` is valid, or else `(None, violations)`."""
     try:
         return _converter().structure(tree, record), []

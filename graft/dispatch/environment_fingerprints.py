@@ -111,7 +111,7 @@ class FingerprintFiles:
             return msgspec.msgpack.decode(self._path(run_id).read_bytes(), type=Fingerprint)
         except FileNotFoundError:
             return None
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return Fingerprint(b"", {})
 
     def write(self, run_id: str, fingerprint: Fingerprint, *, sync: bool = True) -> None:

@@ -238,7 +238,7 @@ def _encode_result(framework: Framework, value: object) -> str:
     """Return a task's result as JSON. If that is impossible, raise what Django does, and rule out a retry."""
     try:
         return json.dumps(framework.normalize_json(value))
-    except (TypeError, ValueError, RecursionError):
+    except TypeError, ValueError, RecursionError:
         if (step := running_step()) is not None:
             step.attempt.is_result_unstorable = True
         raise

@@ -75,7 +75,7 @@ def _parse_call(stored: object) -> DjangoCall | None:
     try:
         call = msgspec.convert(stored, DjangoCall)
         args, kwargs = json.loads(call.arguments)
-    except (msgspec.ValidationError, ValueError, TypeError):
+    except msgspec.ValidationError, ValueError, TypeError:
         return None
     return call if isinstance(args, list) and isinstance(kwargs, dict) else None
 

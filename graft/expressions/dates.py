@@ -83,7 +83,7 @@ def _zone(name: Any) -> tzinfo:
     try:
         offset = datetime.strptime(name, "%z").tzinfo if name[0] in "+-" else None
         return offset or load_zone(name)
-    except (LookupError, ValueError, TypeError, OSError):
+    except LookupError, ValueError, TypeError, OSError:
         raise ExpressionError(f"unknown time zone {name!r:.60}: expected one like 'Asia/Tokyo' or '+09:00'") from None
 
 

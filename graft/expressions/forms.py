@@ -60,7 +60,7 @@ def _attr(compiler: Compiler, tree: Tree) -> Run:
         value = base(meter)
         try:
             return value[name]
-        except (TypeError, LookupError):
+        except TypeError, LookupError:
             pass
         try:
             return operators.field(*field_view(value, name))

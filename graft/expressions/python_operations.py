@@ -136,7 +136,7 @@ def _apply(meter: Meter, name: str, values: list[Any], types: list[PythonType], 
     if name in DATE_FUNCTIONS and (call := DATE_FUNCTIONS[name].call):
         return call(meter, decode(values[0], types[0]), *values[1:], **options)
     if name in COMPARISONS and either(types).rich_names & {"zoned", "datetime"} == {"zoned"}:
-        check_wall_clock_order(list(map(decode, values, types)))
+        check_wall_clock_order(list(map(decode, values, types, strict=False)))
     if name in ("min", "max", "sorted"):
         return _select(name, values, types, options)
     if name in ("any", "all", "count") and len(values) == 1:
@@ -144,7 +144,7 @@ def _apply(meter: Meter, name: str, values: list[Any], types: list[PythonType], 
         return sum(truths) if name == "count" else any(truths) if name == "any" else all(truths)
     if name == "sum" and type(values[0]) is dict:
         values = [list(values[0])]
-    decoded = list(map(decode, values, types))
+    decoded = list(map(decode, values, types, strict=False))
     if name in ("-", "bit_and", "bit_or") and all(type(value) is frozenset for value in decoded):
         members = _OPERATIONS[name](*decoded)
         stored: dict[Any, Any] = {}

@@ -58,7 +58,7 @@ def children(tree: Tree) -> Iterator[Tree]:
     """Yield the direct subtrees. Raises ExpressionError for an unknown form."""
     try:
         yield from _children(tree)
-    except (IndexError, ValueError, TypeError, KeyError):
+    except IndexError, ValueError, TypeError, KeyError:
         raise ExpressionError(
             f"not an expression: {_truncate(repr(tree[:1]) if isinstance(tree, tuple) else tree)}"
         ) from None

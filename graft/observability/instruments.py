@@ -10,13 +10,12 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from attrs import frozen
 
 from graft.interfaces import Counter, Gauge, Histogram, Instruments, Metric
 
-S = TypeVar("S")
 Labels = tuple[str, ...]
 Measurements = dict[Metric, dict[Labels, float]]
 
@@ -57,7 +56,7 @@ NULL_INSTRUMENTS: Final[Instruments] = _NullInstruments()
 
 
 @frozen
-class Reading(Generic[S]):
+class Reading[S]:
     """A metric sampled on demand. `read` returns its value, or a mapping keyed by its only label."""
 
     metric: Counter | Gauge
@@ -68,5 +67,5 @@ class Reading(Generic[S]):
         return {(label,): value[label] for label in value} if isinstance(value, Mapping) else {(): value}
 
 
-def measure(readings: Iterable[Reading[S]], source: S) -> Measurements:
+def measure[S](readings: Iterable[Reading[S]], source: S) -> Measurements:
     return {reading.metric: reading.sample(source) for reading in readings}

@@ -33,9 +33,9 @@ class Blockers(NamedTuple):
     inherited: tuple[int, ...] = ()  # those that have got one of its dependencies skipped
     handled: tuple[int, ...] = ()  # those whose handler it is, or follows
 
-    def merged(self, other: "Blockers") -> "Blockers":
+    def merged(self, other: Blockers) -> Blockers:
         """Return the blockers of two edges together."""
-        return Blockers(*map(_union, self, other))
+        return Blockers(*map(_union, self, other, strict=False))
 
     def active(self, read_waits: Collection[int] = ()) -> set[int]:
         """Return those that block a node, which reads the `out` or the `status` of the `read_waits`."""
@@ -46,12 +46,12 @@ class Blockers(NamedTuple):
         """True if the node is blocked, with everything behind it, however its other dependencies end."""
         return UNHANDLED in self.direct or UNHANDLED in self.inherited
 
-    def after_start(self, read_waits: Iterable[int] = (), handler: int | None = None) -> "Blockers":
+    def after_start(self, read_waits: Iterable[int] = (), handler: int | None = None) -> Blockers:
         """Return what a node passes on if its join rule is met. `handler` is its number, if it is a `catch` target."""
         own = [*map(expiry_of, read_waits), *([] if handler is None else [handler])]
         return Blockers(handled=_union(self.handled, tuple(sorted(own))))
 
-    def after_skip(self) -> "Blockers":
+    def after_skip(self) -> Blockers:
         """Return what a node passes on if its join rule skips it."""
         handled = tuple(blocker for blocker in self.handled if blocker not in self.direct)
         return Blockers(inherited=_union(self.inherited, self.direct), handled=handled)

@@ -7,7 +7,7 @@ member accepts, so depth is checked before decoding.
 from __future__ import annotations
 
 MAX_JSON_DEPTH = 500
-"""The nesting limit for results and params: half of what Python 3.11 can decode on an empty stack."""
+"""The nesting limit for results and params: half of the default recursion limit."""
 
 _OTHER_BYTES = bytes(set(range(256)) - set(b'"[]{}'))
 

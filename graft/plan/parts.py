@@ -7,14 +7,12 @@ cannot tell it from the whole: they only look up its selected keys, or take its 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
-T = TypeVar("T")
-
-Selection: TypeAlias = "dict[str | int, Selection] | None"
+type Selection = dict[str | int, Selection] | None
 """The keys that are read in a value, each with what is read below it. None is the whole value, and {} its length."""
 
-Shape: TypeAlias = "tuple[int, bool, dict[str, Shape]]"
+type Shape = tuple[int, bool, dict[str, Shape]]
 """The properties that a part loses in JSON: its `length`, `is_list`, and the shapes of the parts inside it."""
 
 
@@ -35,7 +33,7 @@ class Part(dict[Any, Any]):
         return Part(self, self.length, self.is_list)
 
 
-def pick(
+def pick[T](
     entries: Sequence[T] | Mapping[str, T], selection: Selection, read: Callable[[T, Selection], Any]
 ) -> Part | None:
     """Return the selected entries, each as `read` returns it, or None if the whole is needed.

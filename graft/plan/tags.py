@@ -70,7 +70,7 @@ def has_tags(value: Any) -> bool:
     try:
         if not may_hold_tags(msgspec.json.encode(value)):
             return False
-    except (TypeError, ValueError, RecursionError):
+    except TypeError, ValueError, RecursionError:
         pass
     return any(tags_in(value))
 

@@ -1,14 +1,13 @@
-"""Compatibility patches for trio-asyncio on Python 3.11 to 3.15. Always import it from here.
+"""Compatibility patches for trio-asyncio on Python 3.14 and 3.15. Always import it from here.
 
 The patches use private APIs of asyncio, trio-asyncio and grpclib, so pyproject.toml bounds their versions and
 tests/transport/test_loop.py covers each one:
 
 - Importing trio-asyncio breaks `asyncio.run` in other threads (Dask's, for example), so we restore their policy.
-- trio-asyncio replaces `asyncio.current_task`, but a previously imported grpclib still holds the original, which since
-  Python 3.12 is written in C and unaware of Trio.
-- Python 3.12 and 3.13 deprecate a class that trio-asyncio subclasses.
-- Python 3.14 renames or removes two such classes, and its C tasks need the thread's running loop to be set
-  (https://github.com/python-trio/trio-asyncio/issues/160).
+- trio-asyncio replaces `asyncio.current_task`, but a previously imported grpclib still holds the original, which is
+  written in C and unaware of Trio.
+- Python has renamed or removed two classes that trio-asyncio subclasses, and its C tasks need the thread's running loop
+  to be set (https://github.com/python-trio/trio-asyncio/issues/160).
 
 Python 3.16 removes policies. Only mDNS discovery needs trio-asyncio, for zeroconf.
 """
@@ -21,8 +20,6 @@ import warnings
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
-
-SINCE_3_14 = sys.version_info >= (3, 14)
 
 
 @contextmanager
@@ -59,12 +56,9 @@ def _patch_running_loop() -> None:
 
 with warnings.catch_warnings():
     warnings.simplefilter("ignore", DeprecationWarning)
-    if SINCE_3_14:
-        with _removed_names():
-            import trio_asyncio
-        _patch_running_loop()
-    else:
+    with _removed_names():
         import trio_asyncio
+    _patch_running_loop()
     trio_asyncio._loop._FakedPolicy.policy = trio_asyncio._loop._original_policy
 
 if (_grpclib := sys.modules.get("grpclib.utils")) is not None:

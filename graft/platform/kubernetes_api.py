@@ -25,5 +25,5 @@ def error_message(body: bytes) -> str:
     """Return the message of a Status object, or the start of any other response."""
     try:
         return str(json.loads(body)["message"])
-    except (ValueError, KeyError, TypeError, RecursionError):
+    except ValueError, KeyError, TypeError, RecursionError:
         return body[:200].decode("utf-8", "replace")

@@ -63,7 +63,7 @@ def kernel_kills() -> int:
         return 0
     try:
         return int(VMSTAT.read_bytes().partition(b"\noom_kill ")[2].partition(b"\n")[0])
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0
 
 

@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final
 
 from attrs import field, frozen
 
@@ -37,7 +37,7 @@ class PemText:
         return self.name
 
 
-PemSource: TypeAlias = Path | PemText
+type PemSource = Path | PemText
 
 
 def is_pem_text(value: str) -> bool:

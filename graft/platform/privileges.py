@@ -21,7 +21,7 @@ def missing_capabilities() -> list[str]:
     try:
         with open("/proc/self/status", "rb") as status:
             effective = int(status.read().partition(b"\nCapEff:")[2].split()[0], 16)
-    except (OSError, IndexError):
+    except OSError, IndexError:
         effective = -1 if os.geteuid() == 0 else 0
     return [name for name, bit in CAPABILITIES.items() if not effective >> bit & 1]
 

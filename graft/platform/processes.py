@@ -85,7 +85,7 @@ def processes(zombies: bool = False) -> list[Row]:
             process = psutil.Process(pid)
             if zombies or process.status() != psutil.STATUS_ZOMBIE:
                 rows.append((pid, process.ppid(), os.getpgid(pid)))
-        except (psutil.Error, OSError):
+        except psutil.Error, OSError:
             continue
     return rows
 
@@ -112,7 +112,7 @@ def initial_variables(pid: int) -> dict[bytes, bytes]:
     if not LINUX:
         try:
             return {os.fsencode(name): os.fsencode(value) for name, value in psutil.Process(pid).environ().items()}
-        except (psutil.Error, OSError):
+        except psutil.Error, OSError:
             return {}
     deadline = time.monotonic() + EXEC_SECONDS
     try:
@@ -162,7 +162,7 @@ def watch_exit(pid: int) -> int | None:
     """Return a descriptor that becomes readable when the process exits, or None if unsupported."""
     try:
         return os.pidfd_open(pid)
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         return None
 
 

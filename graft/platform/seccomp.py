@@ -273,7 +273,7 @@ def receive_notifications(listener: int) -> Iterator[Notification]:
         buffer = bytearray(_NOTIFICATION.size)
         try:
             fcntl.ioctl(listener, _RECEIVE, buffer)
-        except (FileNotFoundError, InterruptedError):  # a signal has interrupted the caller, or this thread
+        except FileNotFoundError, InterruptedError:  # a signal has interrupted the caller, or this thread
             continue
         identifier, thread, number, *arguments = _NOTIFICATION.unpack(buffer)
         yield Notification(identifier, thread, names[number], tuple(arguments))

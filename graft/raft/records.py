@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from enum import IntEnum
 from types import SimpleNamespace
-from typing import Annotated, Any, Literal, TypeVar, dataclass_transform
+from typing import Annotated, Any, Literal, dataclass_transform
 
 import msgspec
 
@@ -21,9 +21,6 @@ class RaftRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """An immutable value, encoded on the wire as an array of its fields (`graft.transport.peers`)."""
 
 
-R = TypeVar("R", bound=RaftRecord)
-
-
 def to_table(value: Any) -> Any:
     """Convert a record recursively to dicts keyed by field name, its on-disk form."""
     if isinstance(value, RaftRecord):
@@ -31,7 +28,7 @@ def to_table(value: Any) -> Any:
     return tuple(map(to_table, value)) if isinstance(value, tuple) else value
 
 
-def from_table(table: Any, kind: type[R]) -> R:
+def from_table[R: RaftRecord](table: Any, kind: type[R]) -> R:
     """Rebuild a record from its on-disk form, ignoring unknown fields. Raises ValueError if it is invalid."""
     return msgspec.convert(_with_attributes(table), kind, from_attributes=True)
 

@@ -40,7 +40,7 @@ async def adopt_runs(
             except UsageError as error:
                 refused.add(run_id)
                 notify(f"warning: {error}")
-            except (Rejected, StorageError):  # the next poll tries again
+            except Rejected, StorageError:  # the next poll tries again
                 break
         await trio.sleep(min(max(pause, MIN_POLL_SECONDS), MAX_POLL_SECONDS))
 

@@ -4,8 +4,8 @@ A step is created by the call, and not by the `await`. Otherwise starts that a l
 all see the last value of a shared dict, and a forgotten `await` would go unnoticed for longer. An `async def` cannot
 act when it is called, so it is wrapped.
 
-Frameworks must still recognize the wrapper as a coroutine function. `inspect.markcoroutinefunction` needs Python 3.12,
-so the wrapper is a proxy that has the class and the code of the function.
+Frameworks must still recognize the wrapper as a coroutine function, so it is a proxy that has the class and the code of
+the function.
 """
 
 from __future__ import annotations
@@ -13,11 +13,9 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable
 from types import FunctionType
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from graft_dsl.python.recording import in_async_flow
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 
 class _StepInFlows:
@@ -49,6 +47,6 @@ class _StepInFlows:
         return repr(self._function)
 
 
-def step_in_flows(function: F) -> F:
+def step_in_flows[F: Callable[..., Any]](function: F) -> F:
     """Have calls of `function` in an async flow create a step."""
     return cast("F", _StepInFlows(function))

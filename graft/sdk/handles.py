@@ -43,8 +43,6 @@ from graft.values.defaults import changed_fields
 from graft.values.json_data import to_json
 
 if TYPE_CHECKING:
-    import typing_extensions
-
     from graft.api.logs import LogLine
     from graft.api.runs import EventView
     from graft.api.starts import Start, StartOutcome
@@ -55,11 +53,7 @@ if TYPE_CHECKING:
     from graft.storage.blobs.buffers import Blobs
     from graft.use_cases.connections.location import Location
 
-    # The default keeps a plain `Run` a complete annotation. `typing` supports defaults only since Python 3.13.
-    R = typing_extensions.TypeVar("R", covariant=True, default=Any)
-else:
-    R = TypeVar("R", covariant=True)
-
+R = TypeVar("R", covariant=True, default=Any)  # The default keeps a plain `Run` a complete annotation.
 T = TypeVar("T")
 
 RELAY_SECONDS: Final = 30.0  # how long a handle waits for its start to leave the outbox

@@ -79,7 +79,7 @@ async def _has_run(waiter: Waiter, location: Location, run: StepRun) -> bool:
     session = session_at(evolve(location, namespace=namespace_of(run.id)), waiter, is_app=bool(run.app))
     try:
         summary = await session.summary(unqualified(run.id))
-    except (UnknownRun, StorageError):
+    except UnknownRun, StorageError:
         return False
     except Denied:
         # The step has been given credentials for another namespace, so someone has chosen this cluster for it.

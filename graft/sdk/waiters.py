@@ -65,7 +65,7 @@ def is_small_json(value: Any) -> bool:
     return True
 
 
-def complete(coroutine: Awaitable[T]) -> T:
+def complete[T](coroutine: Awaitable[T]) -> T:
     """Run a coroutine that waits only through `BLOCKING`, and raise Graft's errors without their frames."""
     try:
         return run_sync(coroutine)

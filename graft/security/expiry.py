@@ -83,5 +83,5 @@ def _read(file: PemSource) -> list[Certificate]:
 
     try:
         return x509.load_pem_x509_certificates(read_pem(file))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return []

@@ -53,5 +53,5 @@ class RevokedCertificates:
         try:
             peer = x509.load_der_x509_certificate(der)
             return any(peer.serial_number in serials and peer.issuer == issuer for issuer, serials in self._serials)
-        except (ValueError, x509.InvalidVersion):
+        except ValueError, x509.InvalidVersion:
             return True  # OpenSSL's parser is more lenient. A certificate that cannot be checked is not trusted.

@@ -10,7 +10,7 @@ Schedules, triggers and flows start the deployed plan in the first place.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from attrs import evolve
 
@@ -31,9 +31,6 @@ from graft.plan.task_runs import required_by_options
 class _Named(Protocol):
     @property
     def name(self) -> str: ...
-
-
-Named = TypeVar("Named", bound=_Named)
 
 
 def current_version(state: State, start: Start) -> DeployedVersion | None:
@@ -120,6 +117,6 @@ def _with_settings(own: Plan, current: Plan, *, is_upcoming: bool) -> Plan:
     return evolve(own, blocks=(root, *own.blocks[1:]), hooks=hooks)
 
 
-def _overlay(own: tuple[Named, ...], current: tuple[Named, ...]) -> tuple[Named, ...]:
+def _overlay[Named: _Named](own: tuple[Named, ...], current: tuple[Named, ...]) -> tuple[Named, ...]:
     """Return the declarations of both plans. For a name that they share, that is the current one."""
     return tuple({declaration.name: declaration for declaration in (*own, *current)}.values())

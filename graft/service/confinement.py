@@ -7,14 +7,12 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from attrs import evolve
 
 from graft.namespaces import DEFAULT_NAMESPACE, unqualified
 from graft.plan import Plan
-
-T = TypeVar("T")
 
 _RUN: Final = ("run_id", "name", "schedule", "alias", "starter", "awaited_run")
 QUALIFIED_FIELDS: Final = {
@@ -47,13 +45,13 @@ QUALIFIED_FIELDS: Final = {
 """The fields of each response record that hold stored names. Classes are listed by name to avoid importing them."""
 
 
-def localize(namespace: str, response: T) -> T:
+def localize[T](namespace: str, response: T) -> T:
     """Remove the namespace from a name, a response record, or a sequence of them."""
     return response if namespace == DEFAULT_NAMESPACE else _localize(response)
 
 
-def localize_stream(namespace: str, responses: AsyncGenerator[T, None]) -> AsyncGenerator[T, None]:
-    async def localized() -> AsyncGenerator[T, None]:
+def localize_stream[T](namespace: str, responses: AsyncGenerator[T]) -> AsyncGenerator[T]:
+    async def localized() -> AsyncGenerator[T]:
         async with aclosing(responses):
             async for response in responses:
                 yield _localize(response)  # noqa: ASYNC119 - closed by its caller

@@ -213,7 +213,7 @@ class LocalService(StateReader):
             return items
         return [*self._runs.cluster_inbox(), *items]
 
-    def watch(self, run_id: str, after: int = 0, *, brief: bool = False) -> AsyncGenerator[EventView, None]:
+    def watch(self, run_id: str, after: int = 0, *, brief: bool = False) -> AsyncGenerator[EventView]:
         events = self._runs.watch(
             self._stored_run(run_id), after, gather_seconds=self._watch_batch_seconds, brief=brief
         )
@@ -225,7 +225,7 @@ class LocalService(StateReader):
     async def read_final_file(self, run_id: str, sha256: str, offset: int = 0) -> bytes:
         return await self._runs.read_final_file(self._stored_run(run_id), sha256, offset)
 
-    async def file(self, sha256: str, offset: int = 0, *, fetch: bool = True) -> AsyncGenerator[bytes, None]:
+    async def file(self, sha256: str, offset: int = 0, *, fetch: bool = True) -> AsyncGenerator[bytes]:
         """Yield a stored file from `offset` on. With `fetch`, get it from another member if necessary."""
         if self._runs.blobs is None:
             raise UsageError("this member has no file storage")
@@ -256,7 +256,7 @@ class LocalService(StateReader):
 
     async def logs(
         self, run_id: str, path: str | None = None, *, follow: bool = False, lost: OnMemberLost = ignore_lost
-    ) -> AsyncGenerator[LogLine, None]:
+    ) -> AsyncGenerator[LogLine]:
         """Yield the lines of the attempts that ran on this member. A sole member adds those of former members."""
         run_id = self._stored_run(run_id)
         store = LogStore(self._runs.log_directory)
@@ -283,7 +283,7 @@ class LocalService(StateReader):
 
     async def archived_logs(
         self, run_id: str, path: str | None, except_members: Collection[str]
-    ) -> AsyncGenerator[LogLine, None]:
+    ) -> AsyncGenerator[LogLine]:
         """Yield the archived lines of the members that a client cannot read from."""
         lines = await self._archived(self._stored_run(run_id), path, lambda member: member not in except_members)
         while batch := await _next_batch(lines):

@@ -45,7 +45,6 @@ SEARCH_PAGE_SECONDS = 2.0  # a slow search returns a partial page after this lon
 REACTION_POLL_SECONDS = 0.02
 
 T = TypeVar("T")
-R = TypeVar("R", "RunSummary", "RunView")
 
 
 class StateReader(ABC):
@@ -87,7 +86,7 @@ class StateReader(ABC):
         runs = self._history.runs(limit, prefix=prefix, name=name, hooks=hooks, namespace=self.namespace)
         return [_mark(stopped_at, run) for run in self._local(runs)]
 
-    async def find(self, query: RunQuery, limit: int | None = None) -> AsyncGenerator[RunSummary, None]:
+    async def find(self, query: RunQuery, limit: int | None = None) -> AsyncGenerator[RunSummary]:
         remaining = sys.maxsize if limit is None else limit
         async with aclosing(self.scan(query)) as candidates:
             while remaining > 0 and (candidate := await anext(candidates, None)):
@@ -107,7 +106,7 @@ class StateReader(ABC):
                     return RunPage(runs, cursor if cursor > 1 else None, params)
         return RunPage(runs, None, params)
 
-    def scan(self, query: RunQuery, below: int | None = None) -> AsyncGenerator[tuple[int, RunSummary | None], None]:
+    def scan(self, query: RunQuery, below: int | None = None) -> AsyncGenerator[tuple[int, RunSummary | None]]:
         """Yield the number of each examined run, with its summary if it matches. Numbers are cursors for `below`."""
         stopped_at = self._stopped_at()
         query = evolve(query, prefix=self._stored(query.prefix), name=self._stored(query.name))
@@ -166,7 +165,7 @@ class StateReader(ABC):
         return msgspec.json.encode((await self._history.inspect(OutlineQuery(self._stored_run(run_id)))).view.outputs)
 
     @abstractmethod
-    def file(self, sha256: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
+    def file(self, sha256: str, offset: int = 0) -> AsyncGenerator[bytes]:
         """Yield the contents of a stored file from `offset` on."""
 
     async def published(self, run_id: str, after: int = 0, wait_seconds: float = 0.0) -> PublishedView:
@@ -246,7 +245,7 @@ class StateReader(ABC):
             return [self._local(event) for event in events if event.seq > after]
         return map(self._local, self._history.events(self._stored_run(run_id), after))
 
-    async def event_pages(self, run_id: str) -> AsyncGenerator[Iterable[EventView], None]:
+    async def event_pages(self, run_id: str) -> AsyncGenerator[Iterable[EventView]]:
         yield await self.events(run_id)
 
     async def artifacts(self, run_id: str) -> Sequence[ArtifactView]:
@@ -302,7 +301,7 @@ class StateReader(ABC):
         return "", ()
 
 
-def _mark(stopped_at: int | None, run: R) -> R:
+def _mark[R: ("RunSummary", "RunView")](stopped_at: int | None, run: R) -> R:
     """Mark an unfinished run as interrupted if the engine has stopped, which a killed process cannot record."""
     if stopped_at is None or run.status in FINAL:
         return run

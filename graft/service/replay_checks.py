@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from typing import TypeVar
 
 from graft.api.inspection import FINISHED, INCOMPATIBLE, NO_HISTORY, REPLAYED, UNCHECKED, RunCheck
 from graft.engine.driver.host import Host
@@ -20,8 +19,6 @@ from graft.plan.calls import PREVENTED_EFFECT, decode_activation
 from graft.service.upgrades import plan_upgrade
 from graft.statuses import FINAL
 from graft.worker.assignment import Outcome
-
-T = TypeVar("T")
 
 
 async def check_run(host: Host, run: Run, flow: Plan | None, base: str) -> RunCheck:
@@ -63,7 +60,7 @@ async def check_run(host: Host, run: Run, flow: Plan | None, base: str) -> RunCh
     )
 
 
-async def judge_trials(run_id: str, flows: Sequence[T], run_trial: Callable[[T], Awaitable[Outcome]]) -> RunCheck:
+async def judge_trials[T](run_id: str, flows: Sequence[T], run_trial: Callable[[T], Awaitable[Outcome]]) -> RunCheck:
     """Run the trial of each flow of a run until one fails, and return the verdict."""
     old_branches: set[str] = set()
     prevented = None

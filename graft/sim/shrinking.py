@@ -8,14 +8,14 @@ definition of "the same failure" and any further simplifications of its cases.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 CaseT = TypeVar("CaseT")
 ResultT = TypeVar("ResultT")
 FaultT = TypeVar("FaultT")
 
 
-class Shrinker(Generic[CaseT, ResultT]):
+class Shrinker[CaseT, ResultT]:
     """A greedy search that keeps the result of the smallest failing case in `best`."""
 
     def __init__(

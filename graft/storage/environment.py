@@ -196,7 +196,7 @@ def open_odd_tables(environment: lmdb.Environment) -> dict[str, lmdb._Database]:
     """Open the odd-generation tables, which are created together when the first snapshot arrives."""
     try:
         return {name: environment.open_db(name.encode(), create=False) for name in ODD_TABLES}
-    except (lmdb.NotFoundError, lmdb.ReadonlyError):
+    except lmdb.NotFoundError, lmdb.ReadonlyError:
         return {}
 
 

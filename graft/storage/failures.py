@@ -60,7 +60,7 @@ def stat_or_none(directory: Path, path: Path) -> os.stat_result | None:
     """Stat `path` within `directory`, or return None if it is missing. Raises StorageError if access fails."""
     try:
         return os.stat(path)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except OSError as error:
         raise translate(error, directory) from error

@@ -54,7 +54,7 @@ class MemorySnapshots:
             raise invalid_snapshot_error("file checksum mismatch")
         return len(self._incoming)
 
-    def rows(self, id: str) -> Generator[list[Change], None, None]:
+    def rows(self, id: str) -> Generator[list[Change]]:
         if self._meta is None or self._meta.id != id:
             raise invalid_snapshot_error("it is not staged")
         data, position = self._incoming, 0

@@ -239,7 +239,7 @@ class SnapshotDirectory:
         offset = file.tell()
         return self._incoming_cipher.apply(file.read(size), offset)
 
-    def rows(self, id: str) -> Generator[list[Change], None, None]:
+    def rows(self, id: str) -> Generator[list[Change]]:
         if self._staged is None or self._staged.meta.id != id:
             raise invalid_snapshot_error("it is not staged")
         try:

@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from multiprocessing.connection import Connection, Pipe
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from attrs import frozen
 
@@ -32,8 +32,6 @@ from graft.platform.process_tree import signal_on_parent_death
 from graft.platform.processes import signal_name
 from graft.sim.full.imports import confined_imports
 from graft.use_cases.simulation.driver import fixed_hash_seed
-
-T = TypeVar("T")
 
 UNWIND_SECONDS: Final = 5.0  # for the simulator to exit by itself, before SIGHUP
 CLEANUP_SECONDS: Final = 30.0  # for its supervisor to stop the servers and remove the files, before SIGKILL
@@ -57,7 +55,7 @@ class _Raised:
     error: Exception
 
 
-def call_confined(function: Callable[..., T], callbacks: Sequence[Callable[..., Any]], services: Services) -> T:
+def call_confined[T](function: Callable[..., T], callbacks: Sequence[Callable[..., Any]], services: Services) -> T:
     """Return `function(*callbacks)`, where the function runs in a confined subprocess, and the callbacks run here.
 
     An exception from a callback stops the subprocess, and propagates unchanged. Everything that passes between the
@@ -106,7 +104,7 @@ def _exchange(process: subprocess.Popen[bytes], connection: Connection, value: o
             continue
         if connection.poll():
             return connection.recv()
-    except (EOFError, ConnectionError):
+    except EOFError, ConnectionError:
         pass
     except BaseException:  # Ctrl-C or a test's timeout, while the subprocess is busy
         process.send_signal(signal.SIGINT)
@@ -158,7 +156,7 @@ def _call_back(connection: Connection, index: int, *arguments: Any) -> Any:
     try:
         connection.send(_Callback(index, arguments))
         return connection.recv()
-    except (EOFError, ConnectionError):
+    except EOFError, ConnectionError:
         raise KeyboardInterrupt from None
 
 

@@ -44,7 +44,7 @@ class NoticeSummary:
         self._received: list[str] = []
 
     @pytest.hookimpl(hookwrapper=True)
-    def pytest_runtest_makereport(self) -> Generator[None, Any, None]:
+    def pytest_runtest_makereport(self) -> Generator[None, Any]:
         outcome = yield
         if self._pending:
             outcome.get_result().graft_notices = self._pending.copy()

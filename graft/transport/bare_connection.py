@@ -15,7 +15,7 @@ from collections.abc import Callable, Generator, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from graft.errors import GraftError, Unreachable
 from graft.platform.sockets import socket_address
@@ -42,8 +42,6 @@ from graft.transport.limits import Limits
 
 if TYPE_CHECKING:
     from graft.security.tls import ClientSecurity
-
-T = TypeVar("T")
 
 
 class BareConnection:
@@ -247,7 +245,7 @@ class BareConnection:
         raise handshake_error(self.http2.certificate_rejection, alert, problems, self._certificate)
 
 
-def _in_thread(function: Callable[[], T]) -> Generator[None, None, T]:
+def _in_thread[T](function: Callable[[], T]) -> Generator[None, None, T]:
     """Call a function that may block in a temporary thread, which is abandoned if the connection is."""
     result: Future[T] = Future()
 

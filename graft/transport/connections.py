@@ -61,7 +61,7 @@ class TlsSession:
                 chunk = self.object.read(RECORD_BYTES)
             except ssl.SSLWantReadError:
                 break
-            except (ssl.SSLZeroReturnError, ssl.SSLEOFError):
+            except ssl.SSLZeroReturnError, ssl.SSLEOFError:
                 chunk = b""
             if not chunk:
                 self.at_eof = True

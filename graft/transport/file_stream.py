@@ -58,7 +58,7 @@ class _BlockingConnection:
         while True:
             try:
                 return operation(argument)
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 trio.from_thread.run(self._wait, ready)
 
     async def _wait(self, ready: Callable[[Any], Awaitable[None]]) -> None:

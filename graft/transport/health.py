@@ -72,7 +72,7 @@ class Health:
             raise GRPCError(Status.NOT_FOUND, f"unknown service {request.service[:200]}")
         return self._reply(request.service)
 
-    async def watch(self, request: Any, caller: object = None) -> AsyncGenerator[Any, None]:
+    async def watch(self, request: Any, caller: object = None) -> AsyncGenerator[Any]:
         last = None
         while True:
             changed, reply = self._changed, self._reply(request.service)

@@ -35,7 +35,7 @@ REFLECTION_METHODS: Final = tuple(
 
 async def reflect(
     method: Method, service_names: Sequence[str], requests: AsyncIterable[Any], caller: object
-) -> AsyncGenerator[Any, None]:
+) -> AsyncGenerator[Any]:
     """Respond to each request of a call to one of `REFLECTION_METHODS`."""
     async for request in requests:
         try:

@@ -41,7 +41,7 @@ def parse_timeout(headers: Mapping[str, str]) -> float:
         return math.inf
     try:
         seconds = float(decode_timeout(headers["grpc-timeout"]))
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise GRPCError(Status.UNKNOWN, "the grpc-timeout header is invalid") from None
     if not seconds:
         raise GRPCError(Status.DEADLINE_EXCEEDED, "the deadline has already passed")

@@ -81,7 +81,7 @@ async def receive(sock: socket.socket, size: int) -> bytes:
         await trio.lowlevel.wait_readable(sock)
         try:
             return sock.recv(size)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             pass
 
 
@@ -90,7 +90,7 @@ async def send_all(sock: socket.socket, data: bytes) -> None:
     while view:
         try:
             view = view[sock.send(view) :]
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             await trio.lowlevel.wait_writable(sock)
 
 
@@ -176,7 +176,7 @@ class SocketTransport(asyncio.Transport):
             await trio.lowlevel.wait_readable(self._socket)
             try:
                 data = self._socket.recv(READ_BYTES)
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 continue
             if not data or not self._feed(data):
                 return
@@ -205,7 +205,7 @@ class SocketTransport(asyncio.Transport):
         if not self._unsent:
             try:
                 sent = self._socket.send(data)
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 sent = 0
             except OSError as error:
                 return self._abort(error)
@@ -227,7 +227,7 @@ class SocketTransport(asyncio.Transport):
             await trio.lowlevel.wait_writable(self._socket)
             try:
                 sent = self._socket.send(memoryview(self._unsent)[:READ_BYTES])
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 continue
             del self._unsent[:sent]
             self.unsent_since = trio.current_time() if self._unsent else None

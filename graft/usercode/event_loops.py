@@ -35,7 +35,6 @@ from graft.usercode.functions import PythonFunction
 from graft.usercode.importer import source_of
 from graft.usercode.node_classes import NodeClass
 from graft.usercode.source_tracking import pinned_source
-from graft.utilities.syntax_trees import parse_module
 
 _LOADS: Final = ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_DEREF", "LOAD_FAST", "STORE_FAST_LOAD_FAST")
 
@@ -127,8 +126,8 @@ class ModuleSource:
         self.definitions: dict[str, list[ast.stmt]] = defaultdict(list)
         try:
             with warnings.catch_warnings(action="ignore"):
-                self._collect(parse_module(pinned_source(str(file)) or file.read_bytes()))
-        except (OSError, SyntaxError, ValueError):
+                self._collect(ast.parse(pinned_source(str(file)) or file.read_bytes()))
+        except OSError, SyntaxError, ValueError:
             pass  # the import reports it
 
     def _collect(self, node: ast.AST) -> None:

@@ -9,7 +9,6 @@ So is the child for a flow with its own environment, which may have another vers
 from __future__ import annotations
 
 import contextlib
-import io
 import os
 import pickle
 import select
@@ -19,7 +18,6 @@ import sys
 import time
 import warnings
 from collections.abc import Callable, Mapping
-from pathlib import Path
 from types import TracebackType
 from typing import Any, NoReturn, TypeVar
 
@@ -80,7 +78,7 @@ class ForkedResolver:
         Raises TargetProblem, mentioning `description`, if the child exits or exceeds the timeout plus `extra_seconds`.
         """
         channel = self._start() if self._channel is None else self._channel
-        channel.sendall(_dumps((function, arguments)))
+        channel.sendall(pickle.dumps((function, arguments)))
         deadline = time.monotonic() + self.seconds + extra_seconds
         data = b""
         while not data.endswith(pickle.STOP) or not _is_complete(data):
@@ -144,20 +142,6 @@ def _spawn(channel: socket.socket, interpreter: str, variables: Mapping[bytes, b
     return os.posix_spawn(command[0], command, variables, file_actions=[(os.POSIX_SPAWN_DUP2, channel.fileno(), 0)])
 
 
-class _Pickler(pickle.Pickler):
-    def reducer_override(self, value: Any) -> Any:
-        return (_path, (str(value),)) if isinstance(value, Path) else NotImplemented  # Python 3.13 moved the class
-
-
-def _path(text: str) -> Path:
-    return Path(text)
-
-
-def _dumps(value: object) -> bytes:
-    _Pickler(buffer := io.BytesIO()).dump(value)
-    return buffer.getvalue()
-
-
 def _serve(channel: socket.socket) -> NoReturn:
     """Serve calls in the child until the socket closes, redirecting stdout to stderr."""
     try:
@@ -170,7 +154,7 @@ def _serve(channel: socket.socket) -> NoReturn:
         requests = channel.makefile("rb")
         while requests.peek(1):
             function, arguments = pickle.load(requests)
-            channel.sendall(_dumps(function(*arguments)))
+            channel.sendall(pickle.dumps(function(*arguments)))
     finally:
         with contextlib.suppress(Exception):
             sys.stderr.flush()
@@ -187,7 +171,7 @@ def _inspect(target: str, base: str) -> Response:
 def _is_complete(data: bytes) -> bool:
     try:
         pickle.loads(data)
-    except (pickle.UnpicklingError, EOFError):
+    except pickle.UnpicklingError, EOFError:
         return False
     return True
 

@@ -122,7 +122,7 @@ def _parameters(function: Any, *, is_method: bool) -> list[inspect.Parameter]:
     """Return the parameters of a callable, excluding `self`."""
     try:
         return list(inspect.signature(functools.partial(function, None) if is_method else function).parameters.values())
-    except (ValueError, TypeError):  # some built-in classes have no signature
+    except ValueError, TypeError:  # some built-in classes have no signature
         return []
 
 

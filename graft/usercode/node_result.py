@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from attrs import field, frozen
 
 from graft.stored_names import keep_released_names
-
-T = TypeVar("T")
 
 
 @frozen
@@ -33,7 +31,7 @@ class Next:
 
 
 @frozen
-class NodeResult(Generic[T]):
+class NodeResult[T]:
     """A step's result, together with state updates or steps to add to the run.
 
     Adding steps requires `expands = true` on the node. `next_nodes` and `nodes` are mutually exclusive.

@@ -122,7 +122,7 @@ def is_same(left: Any, right: Any) -> bool:
     if kind == "dict":
         return left.keys() == right.keys() and all(is_same(left[key], right[key]) for key in left)
     if kind in ("list", "namedtuple"):
-        return len(left) == len(right) and all(map(is_same, left, right))
+        return len(left) == len(right) and all(map(is_same, left, right, strict=False))
     return kind == "Any" or bool(left == right)
 
 
@@ -130,7 +130,7 @@ def _includes(whole: Any, part: Any) -> bool:
     if type(whole) is dict and type(part) is dict:
         return all(key in whole and _includes(whole[key], item) for key, item in part.items())
     if type(whole) is list and type(part) is list:
-        return len(whole) == len(part) and all(map(_includes, whole, part))
+        return len(whole) == len(part) and all(map(_includes, whole, part, strict=False))
     return bool(whole == part)
 
 

@@ -31,7 +31,6 @@ from graft.usercode.context import Context
 from graft.usercode.functions import PythonFunction
 from graft.usercode.node_classes import NodeClass
 from graft.usercode.source_tracking import is_project_code
-from graft.utilities.syntax_trees import parse_module
 
 MAX_DEPTH: Final = 4  # nesting of helper calls
 PURE_FUNCTIONS: Final = (str, int, len, format, Path, PurePath, os.fspath, os.getcwd, Path.cwd)
@@ -157,8 +156,8 @@ def _parse(code: CodeType, contexts: frozenset[str]) -> _Source:
     try:
         text = inspect.getsource(code)
         # The source of a method or a nested function is indented, and so parses only inside a block.
-        nodes = list(ast.walk(parse_module(f"if True:\n{text}" if text[0].isspace() else text)))
-    except (OSError, SyntaxError):
+        nodes = list(ast.walk(ast.parse(f"if True:\n{text}" if text[0].isspace() else text)))
+    except OSError, SyntaxError:
         return _Source([], [], {}, {}, frozenset(), has_hidden_keeps="keep" in code.co_names)
 
     def is_context(node: ast.AST) -> bool:

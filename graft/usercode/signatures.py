@@ -33,7 +33,6 @@ from graft.usercode.importer import TargetProblem
 from graft.usercode.node_result import NodeResult
 from graft.usercode.secret import Secret
 from graft.usercode.structuring import UNIONS
-from graft.utilities.syntax_trees import parse_module
 from graft.values.classes import subclasses
 from graft.values.registry import builtin_codecs, registered
 
@@ -94,10 +93,8 @@ def untyped_operands(function: PythonFunction) -> tuple[TaskOperand, ...]:
         return ()
     finder = _OperandFinder({name: (name,) for name in types}, [name for name in types if types[name] == STR])
     try:
-        finder.visit_all(
-            getattr(parse_module(textwrap.dedent(inspect.getsource(function.function))).body[0], "body", [])
-        )
-    except (OSError, TypeError, SyntaxError, RecursionError):  # no usable source
+        finder.visit_all(getattr(ast.parse(textwrap.dedent(inspect.getsource(function.function))).body[0], "body", []))
+    except OSError, TypeError, SyntaxError, RecursionError:  # no usable source
         return ()
 
     def is_untyped(path: ValuePath) -> bool:

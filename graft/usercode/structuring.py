@@ -199,7 +199,7 @@ class Structurer:
                 fits.append((_distance(member, value), self.convert(member, value, location)))
             except _Ambiguous:
                 raise
-            except (ValueError, TypeError):
+            except ValueError, TypeError:
                 continue
         best = [converted for distance, converted in fits if distance == min(fit[0] for fit in fits)]
         names = sorted({type(converted).__name__ for converted in best})

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 class Suspended(AssertionError):
     """A coroutine has waited for an event loop, although it runs without one."""
 
 
-def run_sync(awaitable: Awaitable[T]) -> T:
+def run_sync[T](awaitable: Awaitable[T]) -> T:
     """Return the result of an awaitable that never suspends. Raises Suspended if it does."""
     try:
         awaitable.__await__().send(None)

@@ -7,14 +7,11 @@ prevents the consumer from batching its writes.
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator
-from typing import TypeVar
 
 import trio
 
-T = TypeVar("T")
 
-
-async def put(channel: trio.MemorySendChannel[T], item: T) -> None:
+async def put[T](channel: trio.MemorySendChannel[T], item: T) -> None:
     """Send an item, waiting only if the channel is full."""
     try:
         channel.send_nowait(item)
@@ -22,7 +19,7 @@ async def put(channel: trio.MemorySendChannel[T], item: T) -> None:
         await channel.send(item)
 
 
-async def take(channel: trio.MemoryReceiveChannel[T]) -> T:
+async def take[T](channel: trio.MemoryReceiveChannel[T]) -> T:
     """Receive an item, waiting only if the channel is empty."""
     try:
         return channel.receive_nowait()
@@ -30,7 +27,7 @@ async def take(channel: trio.MemoryReceiveChannel[T]) -> T:
         return await channel.receive()
 
 
-async def items(channel: trio.MemoryReceiveChannel[T]) -> AsyncGenerator[T, None]:
+async def items[T](channel: trio.MemoryReceiveChannel[T]) -> AsyncGenerator[T]:
     """Yield items until all senders have closed."""
     while True:
         try:

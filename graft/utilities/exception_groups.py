@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from typing import NoReturn, TypeVar, overload
-
-E = TypeVar("E", bound=BaseException)
+from typing import NoReturn, overload
 
 
 @overload
-def first_error(error: BaseExceptionGroup[E]) -> E: ...
+def first_error[E: BaseException](error: BaseExceptionGroup[E]) -> E: ...
 @overload
-def first_error(error: E) -> E: ...
+def first_error[E: BaseException](error: E) -> E: ...
 def first_error(error: BaseException) -> BaseException:
     """Return the first exception in a group, however deeply it is nested. Any other error is returned as it is."""
     while isinstance(error, BaseExceptionGroup):

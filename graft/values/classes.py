@@ -91,7 +91,7 @@ def find_class(reference: str, importer: Importer, *, accepts_unloaded: bool = T
     module, _, name = reference.partition(":")
     try:
         target = load_module(module, importer)
-    except (ImportError, LookupError):
+    except ImportError, LookupError:
         if cls := loaded_class(reference, accepts_unloaded=accepts_unloaded):
             return cls
         raise

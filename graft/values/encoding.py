@@ -178,7 +178,7 @@ class Encoder:
         try:
             builtins = msgspec.to_builtins(value, builtin_types=(timedelta, _Scalar), enc_hook=_wrap_scalar)
             return msgspec.NODEFAULT if _has_registered(value) else self._tag_scalars(builtins)
-        except (TypeError, CodecError):
+        except TypeError, CodecError:
             return msgspec.NODEFAULT
 
     def _tag_scalars(self, value: Any) -> Any:
@@ -210,7 +210,7 @@ class Encoder:
                     return self._converted(value)
                 return self.substitute(value, self._tagged(value))
             if all(type(key) is str for key in value):
-                return wrap(dict(zip(value, map(self.exact, value.values(), value), strict=True)))
+                return wrap(dict(zip(value, map(self.exact, value.values(), value, strict=False), strict=True)))
             return make_tag(
                 "dict", state=[[self.exact(key), self.exact(item, str(key))] for key, item in value.items()]
             )

@@ -47,7 +47,7 @@ def is_json(value: Any) -> bool:
     try:
         marshal.dumps(value)  # rejects subclasses, which may compare equal
         return bool(msgspec.json.decode(msgspec.json.encode(value)) == value)
-    except (ValueError, TypeError, RecursionError):
+    except ValueError, TypeError, RecursionError:
         return False
 
 

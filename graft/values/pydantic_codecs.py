@@ -137,6 +137,6 @@ def with_custom_errors(errors: list[dict[str, Any]]) -> list[dict[str, Any]]:
     for error in (error for error in errors if type(error["type"]) is str):
         try:
             PydanticKnownError(error["type"], error.get("ctx"))
-        except (KeyError, TypeError):
+        except KeyError, TypeError:
             error["type"] = PydanticCustomError(error["type"], error["msg"], error.get("ctx"))
     return errors

@@ -159,7 +159,7 @@ def _storable(attributes: dict[str, Any], encoder: Encoder) -> dict[str, Any]:
     for name, part in attributes.items():
         try:
             stored[name] = encoder.exact(part)
-        except (CodecError, RecursionError):
+        except CodecError, RecursionError:
             encoder.warn(f"the attribute `{name}` cannot be stored, and is left out")
     return stored
 

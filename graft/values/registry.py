@@ -6,11 +6,9 @@ import sys
 from collections.abc import Callable
 from functools import cache
 from importlib import import_module
-from typing import Any, BinaryIO, Final, NamedTuple, TypeVar
+from typing import Any, BinaryIO, Final, NamedTuple
 
 from graft.errors import GraftError
-
-T = TypeVar("T")
 
 LIBRARIES: Final = ("numpy", "pandas", "polars", "pyarrow", "pydantic")
 """Each has a module `NAME_codecs` with `supports(cls)`, `encode(value, encoder)` and `decode(body, decoder)`."""
@@ -35,7 +33,7 @@ class Codec(NamedTuple):
 registered: Final[dict[type, Codec]] = {}
 
 
-def register_codec(
+def register_codec[T](
     cls: type[T],
     *,
     write: Callable[[T, BinaryIO], object],

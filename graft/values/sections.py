@@ -33,7 +33,7 @@ class SectionWriter:
 
     def array(self, array: Any) -> None:
         """Write a numpy array, without copying it if it is contiguous."""
-        dtype, order = array.dtype, "F" if np.isfortran(array) else "C"
+        dtype, order = array.dtype, "F" if array.flags.fnc else "C"
         description = dtype.char if dtype.hasobject else dtype_to_descr(dtype)
         if dtype.metadata or descr_to_dtype(description) != dtype:
             raise TypeError(f"the dtype {dtype} is not supported")

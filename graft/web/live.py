@@ -166,7 +166,7 @@ def event_stream(call: Call, poll: Poll, key: Callable[[str], Hashable], cursor:
     return Stream(messages, EVENT_STREAM, {"X-Accel-Buffering": "no"})
 
 
-async def _messages(call: Call, poll: Poll, key: Callable[[str], Hashable], cursor: str) -> AsyncGenerator[bytes, None]:
+async def _messages(call: Call, poll: Poll, key: Callable[[str], Hashable], cursor: str) -> AsyncGenerator[bytes]:
     async def read() -> Update:
         async with call.backend.reading(call.caller) as reader:
             return await poll(reader, cursor)

@@ -113,8 +113,6 @@ class _Builder:
             _complete_arrays(part)
         omitted = set(_unset_fields(msgspec.inspect.type_info(record), set()))
         for name, component in components.items():
-            if "description" in component:  # Python 3.13 strips the indentation of docstrings
-                component["description"] = inspect.cleandoc(component["description"])
             if "properties" in component and is_request:
                 component["additionalProperties"] = False
             elif "properties" in component:

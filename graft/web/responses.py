@@ -30,7 +30,7 @@ class Stream(Response):
     """
 
     def __init__(
-        self, chunks: AsyncGenerator[bytes, None], media_type: str, headers: Mapping[str, str] | None = None
+        self, chunks: AsyncGenerator[bytes], media_type: str, headers: Mapping[str, str] | None = None
     ) -> None:
         self._chunks = chunks
         self.status_code, self.media_type = 200, media_type
@@ -57,7 +57,7 @@ class Stream(Response):
             await send({"type": "http.response.body"})
 
 
-def download(chunks: AsyncGenerator[bytes, None], filename: str, size: int | None = None) -> Stream:
+def download(chunks: AsyncGenerator[bytes], filename: str, size: int | None = None) -> Stream:
     """Return a response that a browser saves and never renders."""
     fallback = re.sub(r"[^A-Za-z0-9._-]", "_", filename)
     headers = {

@@ -54,5 +54,5 @@ class _BlockingReader:
 
         return call
 
-    async def file(self, sha256: str) -> AsyncGenerator[bytes, None]:
+    async def file(self, sha256: str) -> AsyncGenerator[bytes]:
         yield trio.from_thread.run(read_file, self._reader, sha256)

@@ -184,7 +184,7 @@ def _locate_syntax_error(text: str, message: str) -> tuple[str, int]:
         json.loads(text)
     except json.JSONDecodeError as error:
         return error.msg.lower(), len(text[: error.pos].encode(errors="surrogatepass"))
-    except (RecursionError, ValueError):  # an integer of thousands of digits
+    except RecursionError, ValueError:  # an integer of thousands of digits
         pass
     for token in _TOKEN.finditer(text):
         if (reason := _token_error(token[0])) is not None:

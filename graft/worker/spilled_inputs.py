@@ -134,7 +134,7 @@ class InputLoader:
             return is_spilled(value)
         try:
             data = _encode(value)  # far quicker than a traversal
-        except (TypeError, ValueError):  # not a stored value
+        except TypeError, ValueError:  # not a stored value
             return False
         self._size += len(data)
         return MARK in data

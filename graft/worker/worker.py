@@ -304,7 +304,7 @@ class Worker:
             try:
                 handler = self._mock_handler or self._handlers[type(action)]
                 value = await handler(attempt, action)
-            except (AttemptLost, StepSkipped, Skip):
+            except AttemptLost, StepSkipped, Skip:
                 raise
             except Exception:
                 if assignment.node.artifacts:  # they help to diagnose the failure

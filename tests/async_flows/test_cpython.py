@@ -1,6 +1,6 @@
 """CPython's own tests of task groups, timeouts, locks and queues, each run as the body of a flow.
 
-They are imported from the interpreter. pyenv's builds have them, and Debian has them in `libpython3.11-testsuite`.
+They are imported from the interpreter, whose distribution may have left them out.
 """
 
 import asyncio

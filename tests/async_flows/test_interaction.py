@@ -298,7 +298,7 @@ async def test_500_concurrent_requests_with_duplicates_survive_a_leader_kill(tmp
             try:
                 await runs.request("r", "add", number, str(number))
                 reply = await LocalService(runs).reply("r", str(number), 5)
-            except (Rejected, StorageError):  # the member has died
+            except Rejected, StorageError:  # the member has died
                 continue
             if reply.status != "pending":
                 replies.append((number, *reply.result()))

@@ -368,8 +368,7 @@ async def cancelled_while_handling():
 
 
 async def test_a_cancellation_inside_a_task_does_not_make_the_handler_cleanup(local):
-    cause = "CancelledError" if sys.version_info >= (3, 11, 3) else "NoneType"  # as `asyncio.timeout` sets it
-    assert await local.run(cancelled_while_handling) == [cause, True]
+    assert await local.run(cancelled_while_handling) == ["CancelledError", True]  # as `asyncio.timeout` sets it
 
 
 # Other processes

@@ -37,7 +37,7 @@ def main(names: list[str]) -> int:
         if code:
             return code
         if before:
-            ticks = list(map(sub, processor_ticks(), before))
+            ticks = list(map(sub, processor_ticks(), before, strict=False))
             print(f"the host of this machine took {ticks[STOLEN] / sum(ticks):.1%} of its processors", flush=True)
     return 0
 

@@ -151,7 +151,9 @@ def compare(
 
     row(what, report_latency(ours), aim=aim)
     for entry_point, theirs in floors.items():
-        ratio = statistics.median(map(truediv, ours, theirs) if in_flight == 1 else map(truediv, theirs, ours))
+        ratio = statistics.median(
+            map(truediv, ours, theirs, strict=False) if in_flight == 1 else map(truediv, theirs, ours, strict=False)
+        )
         print(f"    {ratio:.2f} of etcd's put {entry_point}, {report_latency(theirs)}", flush=True)
 
 

@@ -50,10 +50,13 @@ def main() -> None:
         f"{FAN_LENGTH / statistics.median(ours):.0f} steps/s",
         f"{statistics.median(floor):.3f} s, import trio",
     )
-    ratio = statistics.median(map(truediv, ours, floor))
+    ratio = statistics.median(map(truediv, ours, floor, strict=False))
     row(f"graft run, a map of {FAN_LENGTH}, all included", rate, baseline, ratio, "5,000 in memory")
     for theirs in others:
-        rate, ratio = f"{FAN_LENGTH / statistics.median(theirs):.0f}", statistics.median(map(truediv, theirs, ours))
+        rate, ratio = (
+            f"{FAN_LENGTH / statistics.median(theirs):.0f}",
+            statistics.median(map(truediv, theirs, ours, strict=False)),
+        )
         print(f"    {ratio:.2f} times the speed of {options.beside}, {rate} steps/s")
 
 

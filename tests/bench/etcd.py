@@ -92,7 +92,7 @@ def _leader(clients: list[str]) -> str:
             for address, status in statuses.items():
                 if status["leader"] == status["header"]["member_id"]:
                     return address
-        except (subprocess.CalledProcessError, KeyError):
+        except subprocess.CalledProcessError, KeyError:
             pass
         if time.monotonic() > give_up_at:
             raise TimeoutError(f"etcd has no leader after {READY_SECONDS:g} s; see its logs")

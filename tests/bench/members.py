@@ -160,7 +160,7 @@ def _mib(pid: int, field: str) -> float:
     """Return a memory field of a process's status, or 0 if it has exited."""
     try:
         return int(Path(f"/proc/{pid}/status").read_text().partition(f"{field}:")[2].split()[0]) / 1024
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return 0.0
 
 

@@ -95,7 +95,7 @@ class Relays:
                     async with await trio.open_tcp_stream("127.0.0.1", port) as there, trio.open_nursery() as nursery:
                         nursery.start_soon(self._pump, dialled, there, source, target, nursery.cancel_scope)
                         nursery.start_soon(self._pump, there, dialled, target, source, nursery.cancel_scope)
-        except (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
+        except OSError, trio.BrokenResourceError, trio.ClosedResourceError:
             pass  # the target is down, so the caller sees a disconnect
         finally:
             self._links.discard(link)

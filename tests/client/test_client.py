@@ -76,13 +76,13 @@ BAD = plan_of('graft = 1\nname = "bad"\n[nodes.a]\nrun = "test -e ok"\n')
 
 
 @pytest.fixture
-async def engine(tmp_path: Path) -> AsyncGenerator[Embedded, None]:
+async def engine(tmp_path: Path) -> AsyncGenerator[Embedded]:
     async with open_engine(tmp_path) as opened:
         yield opened
 
 
 @pytest.fixture
-async def client(engine: Embedded) -> AsyncGenerator[Client, None]:
+async def client(engine: Embedded) -> AsyncGenerator[Client]:
     async with open_services(engine) as address, Client(address, patience_seconds=5) as opened:
         yield opened
 
@@ -178,7 +178,7 @@ async def test_waiting_on_a_lagging_member(engine: Embedded) -> None:
     behind = [True]
 
     def wrap(name: str, handler: Any) -> Any:
-        async def watch(request: pb.WatchRequest, caller: Any) -> AsyncGenerator[Any, None]:
+        async def watch(request: pb.WatchRequest, caller: Any) -> AsyncGenerator[Any]:
             if request.read == pb.STALE and behind and behind.pop():
                 raise UnknownRun(f"no run {request.run_id}")
             async for event in handler(request, caller):
@@ -361,7 +361,7 @@ async def test_upgrade(client: Client, engine: Embedded, tmp_path: Path) -> None
 
 @pytest.mark.release
 async def test_many_starts_in_one_stream(client: Client) -> None:
-    async def starts() -> AsyncGenerator[Start, None]:
+    async def starts() -> AsyncGenerator[Start]:
         for number in range(700):
             yield Start(TINY, run_id=f"r{number}")
         yield Start(PLAN, {"n": "no number"}, run_id="wrong")
@@ -411,7 +411,7 @@ async def test_a_large_start_bypasses_the_stream(client: Client, monkeypatch: py
 
 
 async def test_an_error_in_the_source_propagates(client: Client) -> None:
-    async def starts() -> AsyncGenerator[Start, None]:
+    async def starts() -> AsyncGenerator[Start]:
         yield Start(TINY, run_id="first")
         raise ZeroDivisionError
 
@@ -506,7 +506,7 @@ class FakeCluster:
 
         return change
 
-    async def backup(self, *, with_files: bool = True) -> AsyncGenerator[bytes, None]:
+    async def backup(self, *, with_files: bool = True) -> AsyncGenerator[bytes]:
         for at in range(0, len(self._backup), 1000):
             yield self._backup[at : at + 1000]
 
@@ -550,7 +550,7 @@ async def test_a_backup_arrives_whole_or_not_at_all(engine: Embedded) -> None:
     data = sha256(b"x").digest() * 5000
 
     def spoil(name: str, handler: Any) -> Any:
-        async def backup(request: Any, caller: Any) -> AsyncGenerator[Any, None]:
+        async def backup(request: Any, caller: Any) -> AsyncGenerator[Any]:
             async for chunk in handler(request, caller):
                 if len(chunk.data) == 1000 or chunk.size:
                     yield chunk

@@ -41,7 +41,7 @@ MANY = plan_of(
 
 
 @pytest.fixture
-async def engine(tmp_path: Path) -> AsyncGenerator[Embedded, None]:
+async def engine(tmp_path: Path) -> AsyncGenerator[Embedded]:
     async with open_engine(tmp_path) as opened:
         yield opened
 
@@ -69,7 +69,7 @@ class Flaky:
 
 
 @asynccontextmanager
-async def flaky_members(engine: Embedded, directory: Path) -> AsyncGenerator[Flaky, None]:
+async def flaky_members(engine: Embedded, directory: Path) -> AsyncGenerator[Flaky]:
     async with trio.open_nursery() as nursery:
         members = Flaky(engine, nursery, directory)
         await members.up(0)
@@ -342,7 +342,7 @@ async def test_a_broken_log_stream_resumes_without_duplicates(engine: Embedded, 
     breaks = [5, 12, 12, 30]  # total line counts at which the stream breaks
 
     def wrap(name: str, handler: Any) -> Any:
-        async def breaking(request: Any, caller: Any) -> AsyncGenerator[Any, None]:
+        async def breaking(request: Any, caller: Any) -> AsyncGenerator[Any]:
             most = breaks.pop(0) if breaks else 1000
             async with aclosing(handler(request, caller)) as lines:
                 async for line in lines:

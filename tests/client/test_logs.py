@@ -89,7 +89,7 @@ class _Seen:
 
 
 @asynccontextmanager
-async def two_members(directory: Path) -> AsyncGenerator[Members, None]:
+async def two_members(directory: Path) -> AsyncGenerator[Members]:
     """Start both members, each with a run `r`."""
     async with AsyncExitStack() as stack:
         engines = {name: await stack.enter_async_context(open_engine(directory / name)) for name in NAMES}
@@ -106,7 +106,7 @@ async def two_members(directory: Path) -> AsyncGenerator[Members, None]:
         nursery.cancel_scope.cancel()
 
 
-async def texts(lines: AsyncGenerator[Any, None]) -> list[str]:
+async def texts(lines: AsyncGenerator[Any]) -> list[str]:
     return [line.text async for line in lines]
 
 
@@ -143,7 +143,7 @@ async def test_an_unavailable_member_is_reported_and_skipped(tmp_path: Path, fol
 
 def refusing(error: Callable[[], Exception]) -> Any:
     def wrap(name: str, handler: Any) -> Any:
-        async def refuse(request: Any, caller: Any) -> AsyncGenerator[Any, None]:
+        async def refuse(request: Any, caller: Any) -> AsyncGenerator[Any]:
             raise error()
             yield
 

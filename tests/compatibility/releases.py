@@ -47,7 +47,7 @@ def releases_since(oldest):
 
 
 def extract(archive, directory):
-    archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Python has filters from 3.11.4.
+    archive.extraction_filter = tarfile.data_filter
     archive.extractall(directory)
 
 
@@ -90,7 +90,7 @@ def check_out(release, directory, paths=("graft", "dsl")):
         pytest.skip(f"release {release} needs os.pidfd_open, which this Python lacks")
     try:
         subprocess.run(["git", "-C", ROOT, "cat-file", "-e", release], capture_output=True, check=True)
-    except (FileNotFoundError, subprocess.CalledProcessError):
+    except FileNotFoundError, subprocess.CalledProcessError:
         pytest.skip(f"needs the git history, to extract release {release}")
     code = subprocess.check_output(["git", "-C", ROOT, "archive", release, *paths])
     with tarfile.open(fileobj=io.BytesIO(code)) as archive:

@@ -32,8 +32,6 @@ def changed_libraries(release):
     with claim_directory(DIRECTORY):
         recorded = unpack(release)
         installed = installed_versions()
-        if installed["python"] != recorded["python"]:
-            pytest.skip(f"the histories depend on how asyncio schedules tasks in Python {recorded['python']}")
         yield {library for library in LIBRARIES if installed[library] != recorded[library]}
 
 

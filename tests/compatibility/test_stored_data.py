@@ -53,7 +53,7 @@ def restricted(actual, expected):
     if isinstance(actual, dict) and isinstance(expected, dict):
         return {key: restricted(value, expected[key]) for key, value in actual.items() if key in expected}
     if isinstance(actual, list) and isinstance(expected, list) and len(actual) == len(expected):
-        return list(map(restricted, actual, expected))
+        return list(map(restricted, actual, expected, strict=False))
     return actual
 
 

@@ -40,7 +40,7 @@ def comments(text: str) -> list[str]:
 def readable(text: str) -> bool:
     try:
         tomli.loads(text)
-    except (tomli.TOMLDecodeError, RecursionError):
+    except tomli.TOMLDecodeError, RecursionError:
         return False
     return True
 

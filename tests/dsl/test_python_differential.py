@@ -240,7 +240,7 @@ def generate(rng, operands, depth, hint):
         try:
             value = eval(template.format("p", "q"), IN_PYTHON | dict(zip("pq", values, strict=False)))
             stored(value)
-        except (TypeError, ValueError, LookupError, AttributeError, ArithmeticError, StepFailure):
+        except TypeError, ValueError, LookupError, AttributeError, ArithmeticError, StepFailure:
             continue
         if not is_converted(template, values):
             operands |= used
@@ -256,7 +256,7 @@ def differences(hint, seed, count):
         is_untyped = any(source == "unannotated" for _, _, source in operands.values())
         try:
             actual = in_flow(text, operands)
-        except (InvalidFlow, Misuse):
+        except InvalidFlow, Misuse:
             continue
         except (ExpressionError, StepFailure) as error:
             if not is_untyped:
@@ -313,14 +313,14 @@ def test_generated_date_expressions_agree_with_python(start):
             text = template.format(text)
         try:
             expected = stored(eval(text, IN_PYTHON | ZONES | {"a": start, "b": shift}))
-        except (TypeError, ValueError, AttributeError):
+        except TypeError, ValueError, AttributeError:
             continue
         is_zoned = isinstance(getattr(start, "tzinfo", None), ZoneInfo)  # which a param cannot be
         source = rng.choice(["annotated", "literal" if is_zoned else "param"])
         operands = {"a": (type(start), start, source), "b": (timedelta, shift, rng.choice(["annotated", "param"]))}
         try:
             actual = in_flow(text, operands)
-        except (InvalidFlow, StepFailure):
+        except InvalidFlow, StepFailure:
             assert is_zoned or "BERLIN" in text, text
         except ExpressionError:
             assert start.tzinfo is None, text  # Python would use the machine's time zone

@@ -1,4 +1,4 @@
-"""TOML with an old tomli. The standard library's parser stands in for it: up to Python 3.13 it is tomli 2.0."""
+"""TOML with an old tomli. The standard library's parser stands in for it: before 3.15, it reads only TOML 1.0."""
 
 import importlib.util
 import sys

@@ -137,7 +137,7 @@ class Victim:
         try:
             with open_history(self.data) as history:
                 view = history.run_view("victim")
-        except (UnknownRun, StorageError):
+        except UnknownRun, StorageError:
             return None
         steps = [node for step in view.steps for node in (step, *step.children)]
         done = {step.path for step in steps if step.status == "succeeded" and not step.children}

@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from graft.utilities.syntax_trees import parse_module
 from tests.support.programs import find_program
 from tests.support.terminals import graft_process
 
@@ -17,7 +16,7 @@ EXAMPLES = Path(__file__).parents[2] / "examples"
 
 
 def async_flows(file):
-    for node in parse_module(file.read_bytes()).body:
+    for node in ast.parse(file.read_bytes()).body:
         if isinstance(node, ast.AsyncFunctionDef):
             decorators = (ast.unparse(getattr(decorator, "func", decorator)) for decorator in node.decorator_list)
             if any(name.rpartition(".")[2] == "flow" for name in decorators):

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from queue import SimpleQueue
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 import outcome
 import pytest
@@ -21,7 +21,6 @@ from graft.worker.python.flow_thread import Deliver, FlowThread
 from graft.worker.python.invocation import WrappedFunction
 from graft.worker.python.loop_calls import Call
 
-T = TypeVar("T")
 POLL_SECONDS = 0.5
 EPOCH_MS = 1_800_000_000_000
 STEP_THREAD = "graft step"  # the name of the thread of a `def` task
@@ -84,7 +83,7 @@ class TurnTakingThread:
             self._has_paused.release()
 
 
-def _start_thread_soon(
+def _start_thread_soon[T](
     _: ThreadCache, function: Callable[[], T], deliver: Callable[[outcome.Outcome[T]], object], name: str | None = None
 ) -> None:
     """Run a task in a thread that takes turns. Graft's own jobs never wait for the loop, so they run at once."""
@@ -98,7 +97,7 @@ def _start_thread_soon(
         job()
 
 
-def _call_in_turn(thread: FlowThread, function: Callable[[], T], deliver: Deliver) -> None:
+def _call_in_turn[T](thread: FlowThread, function: Callable[[], T], deliver: Deliver) -> None:
     """Run the code of an async flow on its thread while the loop waits."""
     results = SimpleQueue[outcome.Outcome[T]]()
     _call_soon(thread, function, results.put)

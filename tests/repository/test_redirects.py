@@ -23,7 +23,7 @@ def find_anchors(page: Path) -> set[str]:
 def test_every_released_page_exists_or_redirects(release: str) -> None:
     try:
         files = subprocess.check_output(["git", "ls-tree", "-r", "--name-only", release], cwd=DOCS, text=True)
-    except (FileNotFoundError, subprocess.CalledProcessError):
+    except FileNotFoundError, subprocess.CalledProcessError:
         pytest.skip(f"needs the git history, to list the pages of release {release}")
     pages = [file.removesuffix(".md") for file in files.splitlines() if file.endswith(".md")]
     assert "index" in pages

@@ -139,7 +139,7 @@ def test_values_arrive_as_the_classes_of_their_receiver(monkeypatch):
 
     @task
     def check(values, other):
-        return all(map(isinstance, (*values, other), (User, Coded, Plain)))
+        return all(map(isinstance, (*values, other), (User, Coded, Plain), strict=False))
 
     @flow
     def main():

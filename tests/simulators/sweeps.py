@@ -11,11 +11,8 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ProcessPoolExecutor
 from itertools import islice
 from multiprocessing import get_context
-from typing import TypeVar
 
 from graft.platform.system import tune_memory
-
-T = TypeVar("T")
 
 BLOCK = 25  # seeds per task
 
@@ -75,7 +72,7 @@ def open_pool(jobs: int) -> ProcessPoolExecutor:
     return ProcessPoolExecutor(jobs, mp_context=get_context("spawn"), initializer=tune_memory)
 
 
-def map_blocks(run_block: Callable[[list[int]], T], seeds: Iterable[int], jobs: int) -> Iterator[T]:
+def map_blocks[T](run_block: Callable[[list[int]], T], seeds: Iterable[int], jobs: int) -> Iterator[T]:
     """Run blocks of seeds in `jobs` processes, and yield their results in order."""
     remaining = iter(seeds)
     blocks = iter(lambda: list(islice(remaining, BLOCK)), [])

@@ -20,7 +20,7 @@ class _Cancels(trio.abc.Instrument):
             self._scope.cancel()
 
 
-async def cancelled_everywhere(work: Callable[[], Awaitable[object]]) -> AsyncGenerator[None, None]:
+async def cancelled_everywhere(work: Callable[[], Awaitable[object]]) -> AsyncGenerator[None]:
     """Run `work` repeatedly, cancelling one task step later each time, until it completes.
 
     Yields after each run so that the test can inspect the resulting state.

@@ -73,7 +73,7 @@ async def _serve(server: Server, stream: trio.SocketStream) -> None:
                 await stream.send_all(reply)
             else:
                 await reply(request, stream)
-    except (trio.BrokenResourceError, trio.ClosedResourceError):
+    except trio.BrokenResourceError, trio.ClosedResourceError:
         pass
     finally:
         await trio.aclose_forcefully(stream)

@@ -107,7 +107,7 @@ def _limit_examples(test, count):
             test(*arguments, **named_arguments)
         except UnsatisfiedAssumption:
             raise
-        except (Exception, pytest.fail.Exception):
+        except Exception, pytest.fail.Exception:
             has_failed = True
             raise
         passed += 1

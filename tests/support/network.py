@@ -148,7 +148,7 @@ class Proxy:
                 async with await trio.open_tcp_stream(*self._target) as server, stream, trio.open_nursery() as nursery:
                     nursery.start_soon(self._copy, stream, server, True)
                     nursery.start_soon(self._copy, server, stream, False)
-            except* (OSError, trio.BrokenResourceError):
+            except* OSError, trio.BrokenResourceError:
                 pass
 
     async def _copy(self, source: trio.SocketStream, target: trio.SocketStream, is_client: bool) -> None:

@@ -31,7 +31,7 @@ def _stub(about: Method) -> Any:
     async def unary(request: Any, caller: Caller) -> Any:
         return about.reply()
 
-    async def stream(request: Any, caller: Caller) -> AsyncGenerator[Any, None]:
+    async def stream(request: Any, caller: Caller) -> AsyncGenerator[Any]:
         for _ in range(3):
             yield about.reply()
 
@@ -60,7 +60,7 @@ async def get(request: Any, caller: Caller) -> Any:
     return graft_pb2.RunView(run_id=request.run_id, params=b"x" * size)
 
 
-async def watch(request: Any, caller: Caller) -> AsyncGenerator[Any, None]:
+async def watch(request: Any, caller: Caller) -> AsyncGenerator[Any]:
     """Yield events 1 to `after`, then finish, fail or hang, depending on the run id."""
     for seq in range(1, request.after + 1):
         yield graft_pb2.EventView(seq=seq, run_id=request.run_id)
@@ -80,7 +80,7 @@ async def start_many(request: Any, caller: Caller) -> Any:
     return graft_pb2.StartReply(run_id=request.run_id)
 
 
-async def send_bundle(requests: AsyncIterator[Any], caller: Caller) -> AsyncGenerator[Any, None]:
+async def send_bundle(requests: AsyncIterator[Any], caller: Caller) -> AsyncGenerator[Any]:
     async for request in requests:
         yield graft_pb2.BundleReply(bundle=request.data.decode()[:100])
         if request.data == b"enough":

@@ -29,7 +29,7 @@ def _pending(pid: int) -> bool:
     """Return whether the process is alive and has a pending signal."""
     try:
         status = Path(f"/proc/{pid}/status").read_text()
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
     masks = re.findall(r"^(?:SigPnd|ShdPnd):\s+(\w+)$", status, re.MULTILINE)
     return "\nState:\tZ" not in status and any(int(mask, 16) for mask in masks)

@@ -199,7 +199,7 @@ async def test_keepalive_ends_a_watch_whose_server_is_frozen() -> None:
 async def test_incoming_data_satisfies_keepalive() -> None:
     """On a slow link the ping ACK queues behind data, which must not close a busy connection."""
 
-    async def watch(request: Any, caller: Any) -> AsyncGenerator[Any, None]:
+    async def watch(request: Any, caller: Any) -> AsyncGenerator[Any]:
         for seq in range(1, 61):
             yield graft_pb2.EventView(seq=seq)
             await pause(0.01)
@@ -251,7 +251,7 @@ async def test_closing_a_stream_early_cancels_its_handler() -> None:
 async def test_slow_reader_applies_backpressure() -> None:
     given = 0
 
-    async def watch(request: Any, caller: Any) -> AsyncGenerator[Any, None]:
+    async def watch(request: Any, caller: Any) -> AsyncGenerator[Any]:
         nonlocal given
         for seq in range(1, 1 << 62):
             given = seq
@@ -323,7 +323,7 @@ async def test_unread_streams_do_not_block_calls() -> None:
     limits = attrs.evolve(QUICK, stream_window_bytes=1 << 16, connection_window_bytes=1 << 17)
     given = 0
 
-    async def watch(request: Any, caller: Any) -> AsyncGenerator[Any, None]:
+    async def watch(request: Any, caller: Any) -> AsyncGenerator[Any]:
         nonlocal given
         while True:
             given += 1
@@ -657,7 +657,7 @@ async def test_a_stopping_server_is_not_serving() -> None:
 async def test_a_failure_to_send_does_not_escape_from_a_closing_channel() -> None:
     failed = trio.Event()
 
-    async def requests() -> AsyncGenerator[Any, None]:
+    async def requests() -> AsyncGenerator[Any]:
         yield graft_pb2.BundlePiece(data=b"first")
         try:
             await trio.sleep_forever()

@@ -57,7 +57,7 @@ SERVED = """
 import asyncio, functools, grpclib.utils
 import graft.transport.server, graft.platform.asyncio_bridge
 assert grpclib.utils._current_task is asyncio.current_task
-assert not hasattr(asyncio.events, "BaseDefaultEventLoopPolicy") or sys.version_info < (3, 14)
+assert not hasattr(asyncio.events, "BaseDefaultEventLoopPolicy")
 asyncio.run(asyncio.sleep(0))
 async def own() -> str:
     async with asyncio.timeout(60), asyncio.TaskGroup() as group:

@@ -346,7 +346,7 @@ class Client:
             try:
                 while True:
                     await self.receive()
-            except (EOFError, trio.BrokenResourceError, h2.exceptions.ProtocolError):
+            except EOFError, trio.BrokenResourceError, h2.exceptions.ProtocolError:
                 pass
 
 
@@ -514,7 +514,7 @@ async def test_control_frame_flood_is_rejected(certificates: DevCertificates, ki
                             client.h2.send_data(data_stream, b"")
                         await client.flush()
                     await client.wait_closed()
-                except (trio.BrokenResourceError, h2.exceptions.ProtocolError):
+                except trio.BrokenResourceError, h2.exceptions.ProtocolError:
                     pass
             await until(lambda: refused)
         assert lines(refused)[0] == "flood"

@@ -36,7 +36,7 @@ HARMLESS = ["none", "reorder", "add_default"]
 ADDED = "added"  # the field or member that an upgrade adds
 
 
-class Page(pydantic.BaseModel, typing.Generic[T]):
+class Page[T](pydantic.BaseModel):
     items: typing.Any
 
 

@@ -24,7 +24,7 @@ T = typing.TypeVar("T")
 RECORD = ErrorRecord("python.Error", "not rebuilt")
 
 
-class Page(pydantic.BaseModel, typing.Generic[T]):
+class Page[T](pydantic.BaseModel):
     items: list[T]
 
 

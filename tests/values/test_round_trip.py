@@ -64,7 +64,7 @@ class Link(Item, extra="allow"):
         return self.cents / 100
 
 
-class Page(pydantic.BaseModel, Generic[T]):
+class Page(pydantic.BaseModel, Generic[T]):  # noqa: UP046 - users write both forms
     items: list[T]
 
 

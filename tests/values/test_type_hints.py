@@ -55,7 +55,7 @@ class Post:
 
 
 @dataclasses.dataclass
-class Box(Generic[T]):
+class Box(Generic[T]):  # noqa: UP046 - users write both forms
     content: T
 
 

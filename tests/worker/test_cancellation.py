@@ -18,7 +18,6 @@ from graft.plan.actions import RunAction
 from graft.platform.clocks import boottime
 from graft.worker.hosts.pool import HostedWorker
 from graft.worker.kinds.commands import BACKGROUND_KILLED
-from graft.worker.processes.supervisor import KEEPS_ZOMBIES
 from graft.worker.processes.supervisor_client import SupervisedProcess, open_supervisor
 from graft.worker.settings import WorkerSettings
 from graft.worker.worker import open_worker
@@ -321,7 +320,6 @@ async def test_terminal_signals_do_not_reach_the_steps(tmp_path: Path, marker: s
     assert len({group for _, group, _ in rows}) == 2
 
 
-@pytest.mark.skipif(not KEEPS_ZOMBIES, reason="the number may be used again there")
 async def test_supervisor_resets_signal_dispositions(tmp_path: Path) -> None:
     """Ignored signals are inherited; for example, shells ignore SIGQUIT in background jobs."""
     numbers = (signal.SIGQUIT, signal.SIGHUP, signal.SIGTTOU, signal.SIGUSR2)

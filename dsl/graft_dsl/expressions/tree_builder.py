@@ -16,7 +16,6 @@ from graft.expressions.text import spec_problem
 from graft.expressions.trees import CONSTANTS, NODE_FIELDS, WORDS, node_text
 from graft.plan.quantities import MAX_INT_BITS
 from graft.plan.sim_settings import KEY, StepMeasure, measure_variable
-from graft.utilities.syntax_trees import parse_expression
 from graft_dsl.expressions import syntax_errors
 from graft_dsl.expressions.parsed import Parsed, Problem, Span, Tree, sort_problems
 from graft_dsl.expressions.scanner import (
@@ -571,7 +570,7 @@ def _body(source: _Source) -> ast.expr:
         if span is not None:
             start, stop = source.start + span[0], source.start + span[1]
         raise ScanError("GR101", message, start, min(max(stop, start + 1), source.end), suggestion) from None
-    except (RecursionError, MemoryError):
+    except RecursionError, MemoryError:
         raise TooDeep(source.start, source.end) from None
     except ValueError as error:
         raise ScanError("GR101", f"invalid syntax: {error}", source.start, source.end) from None
@@ -594,7 +593,7 @@ def _find_invalid_string(code: str) -> tuple[int, int] | None:
 def _parse_strictly(source: str) -> ast.Expression:
     """Parse an expression, turning warnings into SyntaxError."""
     if not _RISKY.search(source):
-        return parse_expression(source)
+        return ast.parse(source, "<expression>", "eval")
     with warnings.catch_warnings():
         warnings.simplefilter("error")
-        return parse_expression(source)
+        return ast.parse(source, "<expression>", "eval")

@@ -147,5 +147,5 @@ def _holds(left: Any, symbol: str, right: Any) -> bool:
 def _number(value: Any) -> float:
     try:
         return 0.0 if value in (None, "") else float(value)
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         return math.nan

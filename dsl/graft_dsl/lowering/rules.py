@@ -231,7 +231,7 @@ def _case(name: str, members: Types, strict: bool) -> Resolution:
         result = ARITHMETIC[name](
             *(_SAMPLES[(member.args[0] if member.name == "key" else member).name] for member in members)
         )
-    except (TypeError, KeyError, ValueError):
+    except TypeError, KeyError, ValueError:
         if rich == {"timedelta"} and not (strict and name == "//" and "Any" in names):  # computes with seconds
             return Resolution(ANY if "Any" in names else INT if name == "int" else FLOAT)
         if (strict and rich and not (name == "+" and "Any" in names)) or rich & {"Decimal", "zoned"}:

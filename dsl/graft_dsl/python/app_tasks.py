@@ -25,7 +25,6 @@ if TYPE_CHECKING:
 
 P = ParamSpec("P")
 R = TypeVar("R")
-T = TypeVar("T")
 
 RUN_OPTIONS: Final = ("schedules", "retention", "resources")
 """The options that belong to the task's runs instead of its step. `resources` declares pools, as on a flow."""
@@ -66,7 +65,7 @@ def _empty() -> None:
     pass
 
 
-def as_flow(target: T | AppTask[..., Any]) -> T | TaskFlow:
+def as_flow[T](target: T | AppTask[..., Any]) -> T | TaskFlow:
     """Return the flow of an app's task, and anything else as it is."""
     return target.flow if isinstance(target, AppTask) else target
 

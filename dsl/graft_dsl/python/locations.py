@@ -18,7 +18,6 @@ from attrs import define, field, frozen
 
 from graft.plan.python_types import ANY, PythonType
 from graft.plan.signature import Signature
-from graft.utilities.syntax_trees import parse_module
 from graft_dsl.diagnostics import DiagnosticReport, Part, Severity, SourceLocation
 from graft_dsl.python.recording import CallSite
 from graft_dsl.python.sources import Position, span_of
@@ -134,14 +133,14 @@ class _Module:
         try:
             with open(self.file, encoding="utf-8", errors="replace") as file:
                 return file.read().split("\n")
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return "".join(linecache.getlines(self.file)).split("\n")  # a notebook cell
 
     @cached_property
     def nodes(self) -> list[ast.AST]:
         try:
-            return list(ast.walk(parse_module("\n".join(self.lines))))
-        except (SyntaxError, ValueError, RecursionError):
+            return list(ast.walk(ast.parse("\n".join(self.lines))))
+        except SyntaxError, ValueError, RecursionError:
             return []
 
     @cached_property
@@ -215,7 +214,7 @@ def display_path(file: str) -> str:
     """Return the relative or the absolute path, whichever is shorter."""
     try:
         relative = os.path.relpath(file)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return file
     return relative if len(relative) <= len(file) else file
 

@@ -10,13 +10,11 @@ import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from importlib import import_module
-from typing import Any, Generic, TypeVar
-
-R_co = TypeVar("R_co", covariant=True)
+from typing import Any
 
 
 @dataclass(frozen=True, eq=False)
-class PreparedCall(Generic[R_co]):
+class PreparedCall[R_co]:
     """A call for `enqueue_many`, as returned by `prepare`. It holds copies of its arguments.
 
     Attributes:

@@ -11,7 +11,7 @@ Python's types cannot add keywords to a signature, so a call has these overloads
 
 from asyncio import Future
 from collections.abc import Coroutine, Generator, Iterable, Mapping
-from typing import Any, Generic, ParamSpec, Protocol, TypeAlias, TypeVar, Unpack, overload
+from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, overload
 
 from graft import AsyncRun, Context, Run
 from graft_dsl.python.app_tasks import AppTask
@@ -57,7 +57,7 @@ class Step(Reference, _Awaitable[R], Any):  # type: ignore[misc]
 class _TakesContext(Protocol[Q]):
     def _signature(self, ctx: Context, /, *args: Q.args, **kwargs: Q.kwargs) -> None: ...
 
-class _Target(Generic[P, Item]):
+class _Target[**P, Item]:
     def _signature(self, *args: P.args, **kwargs: P.kwargs) -> None: ...
 
     # The first overload keeps a placeholder, which passes for any type, from matching the second.
@@ -68,7 +68,7 @@ class _Target(Generic[P, Item]):
     @overload
     def map(self, items: Any = ..., /, *args: Any, **kwargs: Any) -> Planned[list[Item]]: ...
 
-class ConfiguredCall(_Target[P, Item], Generic[P, Result, Item]):
+class ConfiguredCall[**P, Result, Item](_Target[P, Item]):
     """The result of `using`."""
 
     @overload
@@ -76,7 +76,7 @@ class ConfiguredCall(_Target[P, Item], Generic[P, Result, Item]):
     @overload
     def __call__(self: _TakesContext[Q], *args: Q.args, **kwargs: Q.kwargs) -> Result: ...
 
-class _Call(_Target[P, Item], Generic[P, Result, Item]):
+class _Call[**P, Result, Item](_Target[P, Item]):
     def using(self, **options: Unpack[StepOptions]) -> ConfiguredCall[P, Result, Item]:
         """Set step options for the call or `map` that follows: `fetch.using(timeout="5s")(url)`."""
 
@@ -308,4 +308,4 @@ class _LastAfterThree(Protocol):
 class _AfterThree(Protocol):
     def __call__(self, a: Any, b: Any, c: Any, /, ctx: Context, *args: Any, **kwargs: Any) -> Any: ...
 
-HasLaterContext: TypeAlias = _LastAfterOne | _LastAfterTwo | _LastAfterThree | _AfterOne | _AfterTwo | _AfterThree
+type HasLaterContext = _LastAfterOne | _LastAfterTwo | _LastAfterThree | _AfterOne | _AfterTwo | _AfterThree

@@ -8,8 +8,6 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Any
 
-from graft.utilities.syntax_trees import parse_module
-
 Definition = ast.FunctionDef | ast.AsyncFunctionDef
 Position = tuple[int, int, int, int]  # line, end line, column, end column; columns count bytes from 0
 
@@ -48,8 +46,8 @@ def statements_at(file: str, line: int) -> list[ast.stmt]:
 @lru_cache(maxsize=8)
 def _statements(text: str) -> list[ast.stmt]:
     try:
-        return [node for node in ast.walk(parse_module(text)) if isinstance(node, ast.stmt)]
-    except (SyntaxError, ValueError, RecursionError):  # the file has changed since it was imported
+        return [node for node in ast.walk(ast.parse(text)) if isinstance(node, ast.stmt)]
+    except SyntaxError, ValueError, RecursionError:  # the file has changed since it was imported
         return []
 
 

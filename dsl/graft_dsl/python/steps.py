@@ -18,7 +18,7 @@ import typing
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, ParamSpec, Protocol, Self, TypeVar, Unpack, cast, overload
+from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, Self, TypeVar, Unpack, cast, overload
 
 from graft.plan.calls import FUNCTION_NAME
 from graft.plan.python_types import is_array
@@ -63,7 +63,7 @@ if TYPE_CHECKING:
     from graft_dsl.python.signatures import Step as _Step
 else:
 
-    class _Step(Reference, Generic[R]):
+    class _Step[R](Reference):
         __slots__ = ()
 
 
@@ -276,7 +276,7 @@ class PlannedScope(Planned[Any]):
                 reject_carried(node, is_map="repeat" not in loops)
 
 
-def repeat(step: Planned[R], /, until: Any, *, max: Any, every: Any = None) -> Planned[R]:
+def repeat[R](step: Planned[R], /, until: Any, *, max: Any, every: Any = None) -> Planned[R]:
     """Run `step` repeatedly until a condition is true. Equivalent to `Planned.repeat`."""
     return step.repeat(until, max=max, every=every)
 
@@ -365,7 +365,7 @@ task_modules: set[str] = set()
 """The names of the modules that have defined a task. An app searches them for one that has moved."""
 
 
-class Task(Generic[P, R]):
+class Task[**P, R]:
     """A function or class node decorated with `task`.
 
     Attributes:
@@ -486,9 +486,9 @@ def task(function: type, /) -> TypedTask[..., Any]: ...
 @overload
 def task(function: HasLaterContext, /) -> TypedTask[..., Any]: ...
 @overload
-def task(function: Callable[P, Coroutine[Any, Any, R]], /) -> TypedTask[P, R]: ...
+def task[**P, R](function: Callable[P, Coroutine[Any, Any, R]], /) -> TypedTask[P, R]: ...
 @overload
-def task(function: Callable[P, R], /) -> TypedTask[P, R]: ...
+def task[**P, R](function: Callable[P, R], /) -> TypedTask[P, R]: ...
 @overload
 def task(**keys: Any) -> _TaskDecorator: ...
 def task(function: Any = None, /, **keys: Any) -> Any:
@@ -773,11 +773,11 @@ class _FlowDecorator(Protocol):
 @overload
 def flow(file: str, /) -> FlowFile: ...
 @overload
-def flow(function: Callable[P, Reference], /) -> DagFlow[P]: ...  # a `Planned` would match the next one
+def flow[**P](function: Callable[P, Reference], /) -> DagFlow[P]: ...  # a `Planned` would match the next one
 @overload
-def flow(function: Callable[P, Coroutine[Any, Any, R]], /) -> AsyncFlow[P, R]: ...  # type: ignore[overload-overlap]
+def flow[**P, R](function: Callable[P, Coroutine[Any, Any, R]], /) -> AsyncFlow[P, R]: ...  # type: ignore[overload-overlap]
 @overload
-def flow(function: Callable[P, R], /) -> DagFlow[P]: ...  # with `Any` for `R`, mypy finds ambiguity
+def flow[**P, R](function: Callable[P, R], /) -> DagFlow[P]: ...  # with `Any` for `R`, mypy finds ambiguity
 @overload
 def flow(**keys: Any) -> _FlowDecorator: ...
 def flow(function: Any = None, /, **keys: Any) -> Any:

@@ -22,7 +22,7 @@ def _defaults_of(function: Callable[..., Any]) -> dict[str, Any]:
         return {}
     try:
         params = inspect.signature(function).parameters
-    except (TypeError, ValueError):  # Some built-in functions have no signature.
+    except TypeError, ValueError:  # Some built-in functions have no signature.
         return {}
     return {name: param.default for name, param in params.items() if param.default is not param.empty}
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import Any, Literal, TypeVar, cast, overload
+from typing import Any, Literal, cast, overload
 from uuid import UUID
 
 from graft.plan.calls import signal_text
@@ -19,7 +19,6 @@ from graft_dsl.python.references import Reference
 from graft_dsl.python.runtime import get_runtime
 from graft_dsl.python.steps import Planned, PlannedScope, typed_runtime
 
-R = TypeVar("R")
 _OMITTED: Any = object()
 
 
@@ -154,7 +153,7 @@ def approval(name: Any, question: Any = _OMITTED, /, **keys: Any) -> Planned[Any
 @overload
 def signal(name: str | UUID, /, *, on_timeout: Any, **keys: Any) -> Planned[Any]: ...  # it may return that value
 @overload
-def signal(name: str | UUID, /, *, returns: type[R], **keys: Any) -> Planned[R]: ...
+def signal[R](name: str | UUID, /, *, returns: type[R], **keys: Any) -> Planned[R]: ...
 @overload  # If `R` does not fit where the result is used, mypy tries the next overload, which must not give `Any`.
 def signal(name: str | UUID, /, *, returns: type, **keys: Any) -> Planned[object]: ...
 @overload

@@ -89,7 +89,7 @@ def check_readable(path: Path) -> tuple[str, str] | None:
             )
         with path.open("rb"):
             return None
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return "GR003", f"no such file: {shown}"
     except (OSError, ValueError) as error:
         return "GR003", f"{shown} cannot be read: {getattr(error, 'strerror', None) or error}"

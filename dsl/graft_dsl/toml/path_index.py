@@ -31,7 +31,7 @@ class PathIndex:
                     table = self._header(item)
                 elif isinstance(item, Pair):
                     self._pair(table, item)
-        except (TomlScanError, RecursionError):
+        except TomlScanError, RecursionError:
             return
 
     def _header(self, header: Header) -> Path:

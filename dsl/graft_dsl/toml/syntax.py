@@ -21,7 +21,7 @@ _SPACE = re.compile(r"[ \t]*")
 _TRIVIA = re.compile(r"(?:[ \t\n]++|#[^\n]*+)*+")
 _COMMENT = re.compile(r"#[^\n]*")
 _BARE = re.compile(r"[A-Za-z0-9_\-]++")
-STRING = re.compile(  # atomic groups: in Python 3.11.2 (Debian 12) `(?:…(?!…))*+` never matches
+STRING = re.compile(
     r'"""(?>(?:[^"\\]++|\\[\s\S]|"(?!""))*)"{3,5}'
     r"|'''(?>(?:[^']++|'(?!''))*)'{3,5}"
     r'|"(?:[^"\\\n]++|\\[^\n])*+"'
@@ -160,7 +160,7 @@ def _name(text: str) -> str:
         return text
     try:
         return next(iter(parse_toml(f"{text} = 0")))
-    except (TomlError, StopIteration):
+    except TomlError, StopIteration:
         return text
 
 

@@ -96,7 +96,7 @@ def read_status(directory):
                 return JobStatus("running", directory.name)
         exit_code = int((directory / "exit_code").read_text())
         output = (directory / "output").read_text(errors="replace")
-    except (FileNotFoundError, ValueError):
+    except FileNotFoundError, ValueError:
         # The command may have outlived its supervisor, so this is not "finished".
         return JobStatus("unknown", directory.name, reason="the supervisor is gone")
     return JobStatus("finished", directory.name, reason=output[-1000:].strip(), exit_code=exit_code)

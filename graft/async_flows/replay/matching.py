@@ -13,20 +13,18 @@ An upgrade that changes a sleep in progress is refused, since the change would h
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterator
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from graft.plan.calls import Call
 
-T = TypeVar("T")
 
-
-class _Entry(NamedTuple, Generic[T]):
+class _Entry[T](NamedTuple):
     call: Call
     item: T
     keys: list[Hashable]
 
 
-class UnrecordedCalls(Generic[T]):
+class UnrecordedCalls[T]:
     """The calls that a function has made and that its journal does not list yet, each with an item of the caller's."""
 
     def __init__(self) -> None:

@@ -12,14 +12,12 @@ from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache, reduce
 from itertools import product
 from types import ModuleType, UnionType
-from typing import Any, TypeVar, Union, get_args, get_origin
+from typing import Any, Union, get_args, get_origin
 
 from graft.async_flows.signatures import positional_names
 from graft.async_flows.specs import UNDO_PREFIX, StepSpec, fingerprint
 from graft.values.classes import ALIAS_HINT
 from graft_dsl.python.steps import Task
-
-T = TypeVar("T")
 
 
 def argument_names(specs: Iterable[StepSpec]) -> dict[str, str]:
@@ -40,7 +38,7 @@ def argument_names(specs: Iterable[StepSpec]) -> dict[str, str]:
     return {position: found.pop() for position, found in names.items() if len(found) == 1}
 
 
-def by_name(arguments: Mapping[str, T], names: Mapping[str, str]) -> dict[str, T]:
+def by_name[T](arguments: Mapping[str, T], names: Mapping[str, str]) -> dict[str, T]:
     """Apply `argument_names`, unless two arguments collide because a decorator shifts their positions."""
     named = {names.get(key, key): value for key, value in arguments.items()}
     return named if len(named) == len(arguments) else dict(arguments)

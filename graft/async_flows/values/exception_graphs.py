@@ -286,7 +286,7 @@ class _GraphBuilder:
     def _find_class(self, ancestry: list[Body]) -> Any:
         try:
             cls = self._decoder.class_of(ancestry[0], BaseException)
-        except (ImportError, LookupError, TypeError):
+        except ImportError, LookupError, TypeError:
             cls = _substitute_class(ancestry, self._decoder)
             self._seen.note_class(ancestry[0], cls, is_substitute=True)
         else:

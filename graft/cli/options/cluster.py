@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from graft.api import exit_codes
 from graft.cli.read_session import run_async
@@ -20,10 +20,8 @@ if TYPE_CHECKING:
     from graft.api.protocol import Service
     from graft.client import Client
 
-T = TypeVar("T")
 
-
-def call_cluster(location: Location, body: Callable[[Client], Awaitable[T]]) -> T:
+def call_cluster[T](location: Location, body: Callable[[Client], Awaitable[T]]) -> T:
     """Run `body` with a client for the cluster, or for the owner of the data directory.
 
     Raises Unreachable if the directory has no owner.

@@ -8,7 +8,7 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 from attrs import evolve
@@ -29,8 +29,6 @@ if TYPE_CHECKING:
     from graft.api.starts import Start
     from graft.use_cases.analysis.selection import Selection
     from graft_dsl import Compiled
-
-T = TypeVar("T")
 
 
 def find_deployed(ctx: click.Context, args: list[str], name: str) -> Start:
@@ -66,7 +64,7 @@ def load_current(location: Location, name: str) -> Compiled:
     return Compiled(start.plan, Path(start.base), declared=None)
 
 
-def read_deployed(location: Location, name: str, body: Callable[[RunReader], Coroutine[Any, Any, T]]) -> T:
+def read_deployed[T](location: Location, name: str, body: Callable[[RunReader], Coroutine[Any, Any, T]]) -> T:
     """Run `body`, which looks up `name`. Where nothing is deployed, report `name` as a mistyped file instead."""
 
     async def look_up(reader: RunReader) -> T:

@@ -65,14 +65,14 @@ _NAMESPACE = click.option(
 NAMES = ("data", "server", "tls_ca", "tls_cert", "tls_key", "no_tls", "namespace")
 
 
-def add_options(command: F, *options: Callable[[Any], Any]) -> F:
+def add_options[F: Callable[..., Any]](command: F, *options: Callable[[Any], Any]) -> F:
     """Apply decorators as if they were stacked above `command` in this order."""
     for option in reversed(options):
         command = option(command)
     return command
 
 
-def location_options(command: F) -> F:
+def location_options[F: Callable[..., Any]](command: F) -> F:
     """Add --data, --server, --namespace and the TLS options, passed to the command as `location`."""
 
     @wraps(command)

@@ -60,7 +60,7 @@ class RunName(Utf8String):
 
         try:
             newest = read(_completed_location(ctx), lambda source: source.list(MAX_COMPLETIONS))
-        except (GraftError, OSError):
+        except GraftError, OSError:
             return []
         return [
             CompletionItem(run.run_id, help=f"{run.name}, {run.status}")
@@ -121,7 +121,7 @@ class StepName(TextType):
     def shell_complete(self, ctx: click.Context, param: click.Parameter, incomplete: str) -> list[CompletionItem[str]]:
         try:
             names = _steps_before(ctx)
-        except (GraftError, OSError):
+        except GraftError, OSError:
             return []
         from click.shell_completion import CompletionItem
 

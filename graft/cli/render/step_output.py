@@ -67,7 +67,7 @@ def is_writable(stream: IO[Any] | None) -> bool:
     """Return whether a small write to `stream` would neither block nor disturb a debugger's prompt."""
     try:
         return stream is None or (bool(select.select((), (stream,), (), 0)[1]) and not is_debugging(stream.fileno()))
-    except (OSError, ValueError):  # closed or not a real file; the write reports any error
+    except OSError, ValueError:  # closed or not a real file; the write reports any error
         return True
 
 
@@ -143,7 +143,7 @@ class StepOutput:
             while size < BATCH_CHARACTERS:
                 try:
                     batch.append(receive.receive_nowait())
-                except (trio.WouldBlock, trio.EndOfChannel):
+                except trio.WouldBlock, trio.EndOfChannel:
                     break
                 size += len(batch[-1].text)
             for entry in batch:

@@ -117,7 +117,7 @@ def supports_unicode(stream: IO[Any] | None) -> bool:
     """Return whether `stream` can encode the status symbols."""
     try:
         "✓✗●◌│".encode(getattr(stream, "encoding", None) or "ascii")
-    except (UnicodeEncodeError, LookupError):
+    except UnicodeEncodeError, LookupError:
         return False
     return True
 
@@ -130,7 +130,7 @@ def width(stream: IO[Any] | None, default: int = 100) -> int:
         return default
     try:
         return max(20, os.get_terminal_size(stream.fileno()).columns or default)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return default
 
 
@@ -196,7 +196,7 @@ def silence_broken_pipes() -> None:
                 stream.flush()
         except BrokenPipeError:
             redirect_to_devnull(stream)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             continue
 
 

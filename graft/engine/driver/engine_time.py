@@ -147,7 +147,7 @@ class EngineTime:
     @property
     def has_more(self) -> bool:
         """True if an earlier timer was set since the last poll."""
-        return any(map(_is_earlier, self._engine.next_timer(), self._next_timers))
+        return any(map(_is_earlier, self._engine.next_timer(), self._next_timers, strict=False))
 
     def next_deadline(self) -> float:
         """Return the monotonic time of the next poll.

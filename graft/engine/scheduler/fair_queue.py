@@ -16,7 +16,7 @@ Service times are sequence numbers stored in the run and flow records. Before `F
 from __future__ import annotations
 
 from collections.abc import Generator, Iterable, Iterator, Mapping, Set
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -36,8 +36,6 @@ _MASK: Final = 0xFFFFFFFF
 
 SlotClass = tuple[str, Eligibility, Amounts]
 """A node kind, its eligible members and its resource needs. All lines of a class have a free member, or none do."""
-
-Name = TypeVar("Name", int, str)
 
 
 def is_aging_start(number: int) -> bool:
@@ -118,7 +116,7 @@ class _Bundle:
         self.short: set[str] = set()
 
 
-def _interleaved(index: int, name: Name, counts: list[tuple[Name, int]]) -> int:
+def _interleaved[Name: (int, str)](index: int, name: Name, counts: list[tuple[Name, int]]) -> int:
     """Return the round-robin position of item `index` of `name`, given the queue lengths in service order."""
     position, is_before = index, True
     for other, count in counts:

@@ -6,17 +6,15 @@ from bisect import bisect_left, insort
 from collections.abc import Iterator, KeysView, Set
 from itertools import chain, islice
 from operator import itemgetter
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 MAX_BLOCK: Final = 512
 
-Name = TypeVar("Name")
-Child = TypeVar("Child")
 
 _last: Final = itemgetter(-1)
 
 
-class Ordered(Generic[Name, Child]):
+class Ordered[Name, Child]:
     """A mapping sorted by a number per entry, and then by name.
 
     The order is split into blocks, because removing the head of a single list would shift all the other entries.

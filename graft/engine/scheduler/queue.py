@@ -4,15 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterator
 from itertools import islice
-from typing import Generic, TypeVar
 
 from graft.engine.scheduler.ordered import Ordered
 
-Item = TypeVar("Item", bound=Hashable)
-Line = TypeVar("Line", bound=Hashable)
 
-
-class ReadyQueue(Generic[Line, Item]):
+class ReadyQueue[Line: Hashable, Item: Hashable]:
     """Queues whose order depends only on positions, never on insertion order.
 
     Invariant: an item is in at most one line, and empty lines are dropped.

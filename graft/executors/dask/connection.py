@@ -66,7 +66,7 @@ class Connection:
         """Call the plugin from a thread."""
         try:
             return self._start(method, arguments).result(2 * REQUEST_SECONDS)
-        except (CancelledError, TimeoutError):
+        except CancelledError, TimeoutError:
             raise Unavailable("the connection to Dask is closed") from None  # noqa: ASYNC104 - not a Trio cancellation  # noqa: ASYNC104 - a future's, not a task's
 
     def close(self) -> None:

@@ -7,14 +7,12 @@ so Graft's Python version need not match the cluster's. The epoch identifies one
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from attrs import field, frozen
 from msgspec import convert, msgpack
 
 from graft.executors.interface import JobRejected, Unavailable, parsing
-
-T = TypeVar("T")
 
 PROTOCOL: Final = "graft-1"  # the name of the plugin and its handlers; change it along with the messages
 WORKER_PYTHON: Final = "dask-worker-python"  # in a command, the interpreter of whichever worker runs it
@@ -62,7 +60,7 @@ async def send_request(scheduler: Any, epoch: str, method: str, *arguments: obje
     return decode_response(await getattr(scheduler, PROTOCOL)(request=envelope((epoch, method, arguments))))
 
 
-def validate_result(value: object, expected: type[T]) -> T:
+def validate_result[T](value: object, expected: type[T]) -> T:
     """Convert the value of a response to the expected type. Raises Unavailable."""
     with parsing("the response of the Dask scheduler"):
         return convert(value, expected)

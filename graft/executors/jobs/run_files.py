@@ -48,7 +48,6 @@ from graft.usercode.environments.flow_base import base_directory, base_file
 from graft.usercode.environments.uv_settings import redact_credentials
 from graft.usercode.pinned_code import stored_files
 from graft.utilities.file_stamps import file_stamp
-from graft.utilities.syntax_trees import parse_module
 from graft.worker.files.file_clock import is_current_tick
 from graft.worker.workspace import Workspace
 
@@ -109,7 +108,7 @@ def _syntax_nodes(target: str, base: Path) -> list[ast.AST]:
 
 @lru_cache(maxsize=32)  # every item of a map has the same function
 def _parse_function(source: bytes, name: str) -> list[ast.AST]:
-    body = parse_module(source).body
+    body = ast.parse(source).body
     definitions = {getattr(item, "name", ""): item for item in body}
     definitions |= {ast.unparse(item.targets[0]): item for item in body if isinstance(item, ast.Assign)}
     nodes: list[ast.AST] = [ast.Name(name, ast.Load())]

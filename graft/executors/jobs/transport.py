@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from fnmatch import fnmatchcase
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 from attrs import define
@@ -39,7 +39,6 @@ from graft.worker.logs.store import LogStore
 
 __all__ = ["JobTransport", "RunOrigin"]
 
-T = TypeVar("T")
 THREADS: Final = 8  # each for staging and for collecting
 MAX_RUNS: Final = 64  # whose file hashes are cached
 FOLLOW_SECONDS: Final = 0.5
@@ -206,7 +205,7 @@ class JobTransport:
         await _in_thread(self._collecting, partial(self._inputs.sweep, idle_seconds))
 
 
-async def _in_thread(limiter: trio.CapacityLimiter, function: Callable[[], T]) -> T:
+async def _in_thread[T](limiter: trio.CapacityLimiter, function: Callable[[], T]) -> T:
     return await trio.to_thread.run_sync(function, limiter=limiter, abandon_on_cancel=True)
 
 

@@ -94,7 +94,7 @@ def _has_same_content(first: Entry, second: Entry | None) -> bool:
 def _read(path: str) -> Entry | None:
     try:
         mode = os.lstat(path).st_mode
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     if stat.S_ISDIR(mode):
         return DIRECTORY

@@ -51,7 +51,7 @@ class ApiClient:
             content = await response.aread()
         try:
             result = msgspec.json.decode(content)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             result = None
         if not isinstance(result, dict) or "metadata" not in result:
             raise Unavailable(f"{self._connection.cluster.server} sent a response that is not a Kubernetes object")

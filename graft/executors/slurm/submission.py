@@ -91,7 +91,7 @@ def recorded_exit(directory: Path) -> int | None:
     """Return the exit status that the script recorded, if any."""
     try:
         return int((directory / "exit").read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

@@ -58,9 +58,9 @@ class SystemResolver:
             resolve = partial(client.resolve, name, "SRV", backend=asyncbackend.get_backend("trio"))
             try:
                 answer = await resolve()  # first, so that a broken search domain cannot hide a full name
-            except (resolver.NXDOMAIN, resolver.NoAnswer, resolver.NoNameservers, exception.Timeout):
+            except resolver.NXDOMAIN, resolver.NoAnswer, resolver.NoNameservers, exception.Timeout:
                 answer = await resolve(search=True)
-        except (resolver.NXDOMAIN, resolver.NoAnswer):
+        except resolver.NXDOMAIN, resolver.NoAnswer:
             return []
         except (exception.DNSException, OSError) as error:
             raise DiscoveryError(f"cannot resolve the SRV records of {name}: {error}") from error

@@ -221,7 +221,7 @@ def _api_error(status: Any, message: Any) -> Exception:
 def _parse_object(text: bytes) -> Any:
     try:
         value = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         value = None
     if not isinstance(value, dict):
         raise DiscoveryError(f"the API server sent a response that is not a JSON object: {text[:100]!r}")

@@ -29,8 +29,8 @@ class SocketCalls:
             self.active -= 1
 
     async def _stream(
-        self, handler: Callable[[Any, Any], AsyncGenerator[Any, None]], request: Any, caller: Any
-    ) -> AsyncGenerator[Any, None]:
+        self, handler: Callable[[Any, Any], AsyncGenerator[Any]], request: Any, caller: Any
+    ) -> AsyncGenerator[Any]:
         self.active += 1
         self.total += 1
         try:

@@ -73,7 +73,7 @@ class SingleMember:
     async def rotate_keys(self) -> KeyStatus:
         return await self._keys.rotate()
 
-    def backup(self, *, with_files: bool = True) -> AsyncGenerator[bytes, None]:
+    def backup(self, *, with_files: bool = True) -> AsyncGenerator[bytes]:
         return self._backups.stream(with_files=with_files)
 
     async def resume_firings(self) -> FailoverProgress:
@@ -91,7 +91,7 @@ class SingleMember:
 
 async def _attach(
     engine: Embedded, data: Path, requests: AsyncIterator[pb.AttachRequest], caller: Caller
-) -> AsyncGenerator[pb.AttachReply, None]:
+) -> AsyncGenerator[pb.AttachReply]:
     """Serve the worker of an app, whose schedules must fire whichever process owns the directory."""
     if not engine.host.orchestrator.scheduler.is_enabled:
         engine.host.start_schedules()

@@ -58,7 +58,7 @@ class ReadRelay:
         async with self._channel_for(caller) as channel:
             return await channel.call("Workflows", method, request)
 
-    async def _stream(self, method: str, request: Any, caller: Caller) -> AsyncGenerator[Any, None]:
+    async def _stream(self, method: str, request: Any, caller: Caller) -> AsyncGenerator[Any]:
         async with self._channel_for(caller) as channel, channel.stream("Workflows", method, request) as replies:
             async for reply in replies:
                 yield reply  # noqa: ASYNC119 - the transport closes it

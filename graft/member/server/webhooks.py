@@ -76,7 +76,7 @@ class Webhooks:
         ciphertext = token.translate(_FROM_URL_SAFE) + "=" * (-len(token) % 4)
         try:
             return bool(self._cipher.decrypt({ENCRYPTED_KEY: ciphertext}, _token_context(run_id, path)) == ROOT)
-        except (ExpressionError, ValueError):
+        except ExpressionError, ValueError:
             return False
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:

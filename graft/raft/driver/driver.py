@@ -13,7 +13,7 @@ import math
 from collections.abc import Callable, Iterable, Sequence
 from contextvars import copy_context
 from functools import partial
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, TypeVar
 
 import outcome
 import trio
@@ -166,7 +166,7 @@ class Scrubber:
         return entries[-1].index if entries else last, []
 
 
-class _Future(Generic[T]):
+class _Future[T]:
     """A one-shot result that a single task awaits."""
 
     def __init__(self) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from graft.api.starts import TOKEN_PREFIX
 from graft.errors import GraftError, UnknownRun, UsageError
@@ -25,12 +25,11 @@ if TYPE_CHECKING:
     from graft.sdk.waiters import Waiter
     from graft.use_cases.connections.location import Location
 
-T = TypeVar("T")
 
 POLL_SECONDS: Final = 0.5  # between checks whether the relay has refused a start
 
 
-async def find_after_relay(
+async def find_after_relay[T](
     waiter: Waiter, address: str, flow: object, locations: Sequence[Location], find: Callable[[], Awaitable[T]]
 ) -> T:
     """Return the result of `find`, which looks for a run in `locations`, once its start has left the outbox.

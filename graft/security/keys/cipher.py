@@ -76,7 +76,7 @@ class Cipher:
         cipher = self._ciphers.get(id) or self._load(id)
         try:
             return cipher.decrypt(record[ID_BYTES:_PREFIX_BYTES], record[_PREFIX_BYTES:], context)
-        except (InvalidTag, ValueError):
+        except InvalidTag, ValueError:
             raise decryption_error() from None
 
     def _load(self, id: bytes) -> AESGCM:

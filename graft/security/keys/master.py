@@ -78,7 +78,7 @@ def unwrap(settings: EncryptionSettings | None, wrapped: Sequence[str]) -> list[
     try:
         payloads = [b64decode(key.rpartition(":")[2]) for key in wrapped]
         return [ciphers[name].decrypt(payload[:NONCE_BYTES], payload[NONCE_BYTES:], None) for payload in payloads]
-    except (InvalidTag, ValueError):
+    except InvalidTag, ValueError:
         raise KeyUnavailable("a wrapped data key is damaged", hint="use another copy; nothing was changed") from None
 
 

@@ -66,7 +66,7 @@ def _call(settings: EncryptionSettings, operation: str, batch: list[dict[str, An
         status, content, location = _request(settings, url, body)
     try:
         response = _decode_response(content)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         response = _Response(errors=(f"a redirect to {location[:200]}" if location else "not a Vault response",))
     results = response.data.batch_results if response.data else ()
     errors = [*response.errors, *(result.error for result in results if result.error)]

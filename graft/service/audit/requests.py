@@ -202,9 +202,7 @@ async def _call(trail: AuditTrail, method: str, handler: Any, request: Any, call
         return reply
 
 
-async def _stream(
-    trail: AuditTrail, method: str, handler: Any, request: Any, caller: Caller
-) -> AsyncGenerator[Any, None]:
+async def _stream(trail: AuditTrail, method: str, handler: Any, request: Any, caller: Caller) -> AsyncGenerator[Any]:
     async with _audit_call(trail, method, request, caller) as audited, aclosing(handler(request, caller)) as replies:
         async for reply in replies:
             audited.describe(_fields(reply))

@@ -162,7 +162,7 @@ class Backups:
         self._host, self._collector, self._directory = collector.host, collector, directory
         self._fetch, self._shared = fetch, shared
 
-    async def stream(self, *, with_files: bool = True) -> AsyncGenerator[bytes, None]:
+    async def stream(self, *, with_files: bool = True) -> AsyncGenerator[bytes]:
         """Stream a backup of everything that this member has applied so far. Raises StorageError."""
         host, blobs = self._host, self._host.environment.blobs
         encoder = BackupEncoder(self._directory)

@@ -48,7 +48,7 @@ def _min_age_ms() -> int:
         return MIN_AGE_MS
     try:
         return max(1, round(parse_duration_seconds(text) * 1000))
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise UsageError(f"{MIN_AGE_VARIABLE} is not a duration: {text[:80]!r}", hint="use one such as 10s") from None
 
 

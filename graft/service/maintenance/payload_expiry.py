@@ -40,7 +40,7 @@ def local_retention_ms(environment: Mapping[str, str] = os.environ) -> int:
         return RETAIN_PAYLOADS_SECONDS * 1000
     try:
         return max(0, round(parse_duration_seconds(text) * 1000))
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise UsageError(f"{VARIABLE} is not a duration: {text[:80]!r}", hint="use one such as 1h or 7d") from None
 
 

@@ -68,7 +68,7 @@ class FileSource:
         text = "; ".join(f"{os.path.basename(file.path)} {file.obstacle}" for file in unhandled)
         return text.encode(errors="replace").decode()
 
-    async def events(self) -> AsyncGenerator[Event, None]:
+    async def events(self) -> AsyncGenerator[Event]:
         """Yield the complete, unhandled files, oldest first. Raises UsageError if any cannot be read."""
         trigger, marker = self._trigger, self._trigger.declared.marker
         settled, misnamed = await trio.to_thread.run_sync(self._scan, abandon_on_cancel=True)

@@ -37,7 +37,7 @@ class CompletionSource:
     def acknowledge(self, event: Event) -> None:
         """Do nothing, since the engine has dequeued the event."""
 
-    async def events(self) -> AsyncGenerator[Event, None]:
+    async def events(self) -> AsyncGenerator[Event]:
         for completion in pending(self._host.engine.state, self._name):
             await trio.lowlevel.checkpoint()
             if completion.name in self._host.engine.state.completions:

@@ -86,7 +86,7 @@ def _charsets(declared: str) -> tuple[str, ...]:
     """Return the charsets to try, in order."""
     try:
         name = codecs.lookup(declared).name
-    except (LookupError, ValueError):
+    except LookupError, ValueError:
         return ("utf-8",)
     return ("utf-8", name) if name in DEFAULT_CHARSETS else (name,)
 

@@ -37,5 +37,5 @@ def _evaluate(node: Node, key: str, params: dict[str, Any]) -> int | None:
         return None
     try:
         return parse_limit(key, exported(compile_tree(tree)(lambda _: escape_input(params))))
-    except (ExpressionError, ValueError):  # The simulated step fails, and reports it.
+    except ExpressionError, ValueError:  # The simulated step fails, and reports it.
         return None

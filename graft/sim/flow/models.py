@@ -293,7 +293,7 @@ def _guarded(name: str, call: Callable[..., Any], *args: Any) -> Any:
     """Call user code, converting exceptions other than `Declined` to `UsageError`."""
     try:
         return call(*args)
-    except (Declined, UsageError):
+    except Declined, UsageError:
         raise
     except Exception as error:
         raise UsageError(f"the model `{name}` failed: {type(error).__name__}: {error}") from error

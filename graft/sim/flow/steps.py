@@ -13,7 +13,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol
 from zlib import crc32
 
 import msgspec
@@ -53,7 +53,6 @@ from graft.worker.python.lost_responses import leaves_in_doubt, rules_out_effect
 if TYPE_CHECKING:
     from graft.sim.in_process.functions import FlowFunctions
 
-T = TypeVar("T")
 
 PREEMPTION: Final = "preemption"
 LATENCY_US: Final = 100_000  # default mean step duration
@@ -155,7 +154,7 @@ def _rejected(title: str) -> Outcome:
 # Results and durations from a recorded run
 
 
-def recorded_value(samples: Mapping[str, T], path: str) -> T:
+def recorded_value[T](samples: Mapping[str, T], path: str) -> T:
     """Return a step's sample. An item that was not recorded borrows that of another item, the same in every seed."""
     if path in samples:
         return samples[path]

@@ -243,7 +243,7 @@ class Preview:
                 self.outcome = len(self._items(goal.tree, lookup))
             else:
                 self.outcome = bool(view(self._evaluate(goal.tree, lookup)))
-        except (ExpressionError, RecursionError):  # the latter for a very long chain of `value` nodes
+        except ExpressionError, RecursionError:  # the latter for a very long chain of `value` nodes
             pass
         self._parts = [part for tree in self._evaluated for part in walk(tree)]
         self._fields = {part[2] for part in self._parts if part[0] == "attr"}
@@ -279,7 +279,7 @@ class Preview:
     def _truth(self, tree: Tree, lookup: Lookup) -> bool | None:
         try:
             return bool(view(self._scenario.programs[tree](lookup)))
-        except (ExpressionError, RecursionError):
+        except ExpressionError, RecursionError:
             return None
 
     def _evaluate(self, tree: Tree, lookup: Lookup) -> Any:

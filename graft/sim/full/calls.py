@@ -221,4 +221,4 @@ def _line_of(frames: list[FrameType]) -> str:
     lines = [
         f"{os.path.basename(frame.f_code.co_filename)}:{frame.f_lineno}" for frame in (*frames[:1], *frames[1:][-1:])
     ]
-    return "".join(map(str.format, (" at {}", " (called from {})"), lines))
+    return "".join(map(str.format, (" at {}", " (called from {})"), lines, strict=False))

@@ -24,15 +24,12 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import cache
 from pathlib import Path
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final
 
 from attrs import frozen
 
 from graft.errors import UsageError
 from graft.platform.landlock import FILES, TRUNCATION
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 SCRATCH_PREFIX: Final = "graft-sim-"
 SWITCH: Final = "GRAFT_SIM_CONFINE"
@@ -135,7 +132,7 @@ def _describe_exposure(denied: Sequence[str]) -> str:
     )
 
 
-def run_unconfined(function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+def run_unconfined[**P, T](function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     """Call a function that writes one of the command's own files. It must not run the user's code."""
     thread = _free_thread.get()
     return function(*args, **kwargs) if thread is None else thread.submit(function, *args, **kwargs).result()

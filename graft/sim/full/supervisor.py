@@ -120,7 +120,7 @@ def _wait_for_supervisor(channel: socket.socket) -> bool:
             variables, may_filter = marshal.loads(stream.read())
     except KeyboardInterrupt:
         os._exit(128 + signal.SIGINT)
-    except (EOFError, ValueError):  # the supervisor reports why
+    except EOFError, ValueError:  # the supervisor reports why
         os._exit(1)
     for name in os.environ.keys() - variables.keys():
         del os.environ[name]
@@ -201,7 +201,7 @@ class _Policy:
             return next(filter(None, errors), 0)
         except ProcessLookupError:
             return errno.ESRCH
-        except (OSError, ValueError, IndexError, struct.error):  # the arguments are unreadable or malformed
+        except OSError, ValueError, IndexError, struct.error:  # the arguments are unreadable or malformed
             return errno.EACCES
 
     def _decide_metadata(self, path: str) -> int:

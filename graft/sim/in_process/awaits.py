@@ -23,7 +23,6 @@ from graft.async_flows.pending import Sleep, StepCall
 from graft.async_flows.specs import BuiltIn, PeerCall
 from graft.async_flows.step_loop import StepLoop
 from graft.sim.flow.review.records import AwaitedStep, Handler
-from graft.utilities.syntax_trees import parse_module
 
 MAX_INHERITED: Final = 50  # frames, since tasks may create each other without end
 MAX_SEARCHED: Final = 200  # awaits, for the one that precedes a `try`
@@ -149,7 +148,7 @@ def _innermost_block(stack: _Stack, blocks: dict[str, list[_Block]]) -> tuple[_B
 def _read_blocks(file: str) -> list[_Block]:
     try:
         return _parse_blocks(file, os.stat(file).st_mtime_ns)
-    except (OSError, SyntaxError, ValueError):  # The code was generated, or its file has changed.
+    except OSError, SyntaxError, ValueError:  # The code was generated, or its file has changed.
         return []
 
 
@@ -157,7 +156,7 @@ def _read_blocks(file: str) -> list[_Block]:
 def _parse_blocks(file: str, version: int) -> list[_Block]:
     """Return the blocks of a file, inner ones first. An `except` block is cleanup if it ends with `raise`."""
     blocks = []
-    for node in ast.walk(parse_module(Path(file).read_bytes())):
+    for node in ast.walk(ast.parse(Path(file).read_bytes())):
         if isinstance(node, (ast.Try, ast.TryStar)):
             if node.finalbody:
                 blocks.append(_Block("finally", True, _lines(node.finalbody), node.lineno))

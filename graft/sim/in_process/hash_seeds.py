@@ -56,7 +56,7 @@ class HashSeeds:
             for process in self._processes:
                 _send(process.stdin, history)
             differences = [pickle.load(process.stdout) for process in self._processes]  # type: ignore[arg-type]
-        except (EOFError, BrokenPipeError):
+        except EOFError, BrokenPipeError:
             raise UsageError("a process that replays the flow with another hash seed has exited") from None
         for error in (difference for difference in differences if isinstance(difference, GraftError)):
             raise error

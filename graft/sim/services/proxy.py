@@ -88,7 +88,7 @@ class Proxy(ExitStack):
                 if link in self.traffic.links and link.activity is not Activity.PARKED:
                     try:
                         link.protocol.release()
-                    except (EOFError, OSError):
+                    except EOFError, OSError:
                         link.cut()
             self.settle()
 
@@ -121,7 +121,7 @@ class Proxy(ExitStack):
                 self.traffic.links.append(link)
                 self.connection_count += 1
                 stack.pop_all()
-        except (BlockingIOError, ConnectionAbortedError):
+        except BlockingIOError, ConnectionAbortedError:
             pass
         except Exception as error:
             self.error = self.error or error

@@ -14,7 +14,7 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager, suppre
 from contextvars import ContextVar
 from inspect import iscoroutinefunction
 from types import ModuleType
-from typing import Any, ClassVar, Final, TypeVar
+from typing import Any, ClassVar, Final
 
 import trio
 
@@ -31,7 +31,6 @@ from graft.sim.services.proxy import Proxy
 from graft.sim.services.redis.state import RedisDatabase
 from graft.sim.services.senders import MAX_ERRORS, BlockingSender, CoroutineSender, Pausable, start_tracing
 
-T = TypeVar("T")
 Sequences = dict[str, dict[str, int]]
 """The last value of each sequence, by variable and name."""
 
@@ -297,7 +296,7 @@ class ServiceRun(trio.abc.Instrument):
         self._sandbox.violation = self._sandbox.violation or NotSimulated(call.assignment.path, reason, hint)
 
 
-def call_blocking(function: Callable[..., T], *args: Any) -> T:
+def call_blocking[T](function: Callable[..., T], *args: Any) -> T:
     """Call the function of a simulated thread, which runs in the simulator's own thread."""
     if ServiceRun.current is None or sending_call.get() is None:
         return function(*args)

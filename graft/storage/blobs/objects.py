@@ -170,7 +170,7 @@ def _read_sections(file: str) -> dict[str, dict[str, str]]:
     try:
         if os.path.isfile(file):
             parser.read(file, encoding="utf-8-sig")
-    except (Error, UnicodeDecodeError):  # their messages may quote a line
+    except Error, UnicodeDecodeError:  # their messages may quote a line
         raise UsageError(f"{file} is not a valid INI file") from None
     return {" ".join(name.replace('"', "").split()): dict(parser[name]) for name in parser.sections()}
 
@@ -466,7 +466,7 @@ class ObjectBlobs:
                 self._store.delete(name)
                 return False
             obstore.delete(self._store, [copy.name for copy in copies])
-        except (BaseError, FileNotFoundError):
+        except BaseError, FileNotFoundError:
             return False  # already removed, or not copied; the caller uploads it again
         return True
 

@@ -65,7 +65,7 @@ async def _first_page(reader: RunReader, chain: str) -> AuditPage:
     return AuditPage(1, 0, "", ())
 
 
-async def export_lines(reader: RunReader, *, with_entries: bool = True) -> AsyncGenerator[bytes, None]:
+async def export_lines(reader: RunReader, *, with_entries: bool = True) -> AsyncGenerator[bytes]:
     """Yield the lines of an export. Entries that are appended meanwhile are omitted."""
     heads = {}
     for chain in CHAINS:

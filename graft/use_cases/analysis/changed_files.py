@@ -22,7 +22,7 @@ from contextlib import suppress
 from functools import cache, cached_property
 from pathlib import Path
 from time import time_ns
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 from attrs import evolve
@@ -51,8 +51,6 @@ from graft.worker.cache.imported_modules import target_modules
 from graft.worker.files.access import AbandonFlag
 from graft.worker.files.shared_results import SHARED_BY_DESIGN
 
-T = TypeVar("T")
-
 Reruns = Callable[[str], bool]
 """A function that tells whether the step with a path is about to run again."""
 
@@ -73,7 +71,7 @@ async def changed_files(source: RunReader, records: RunRecords, base: Path, reru
         return changes + await changed_by_time(source, records.run, base, lambda path: path in recorded or reruns(path))
 
 
-async def _off_loop(work: Callable[[], T]) -> T:
+async def _off_loop[T](work: Callable[[], T]) -> T:
     """Run blocking work in a thread, unless the caller reads a data directory without an event loop."""
     return await trio.to_thread.run_sync(work, abandon_on_cancel=True) if trio.lowlevel.in_trio_run() else work()
 
@@ -261,7 +259,7 @@ class _Comparison:
     def _read_digest(self, path: str) -> bytes:
         try:
             return content_digest(path, self._abandoned)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return b""
 
     def _has_changed(self, record: Record, use: FileUse, path: str, listed: set[str]) -> bool:

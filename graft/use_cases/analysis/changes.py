@@ -132,7 +132,7 @@ def changed_flow(view: RunView) -> Path | None:
         return None if plan_hash(with_executor(plan, view.plan.executor)) == plan_hash(view.plan) else file
     except _NeedsImport:
         return None
-    except (GraftError, OSError):
+    except GraftError, OSError:
         return file
 
 
@@ -155,7 +155,7 @@ def _flow_file(view: RunView) -> Path | None:
     for file in sorted(Path(view.flow_base).glob("*.toml"))[:MAX_FLOWS]:
         try:
             document = parse_toml(file.read_text("utf-8"))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             continue
         default_name = flow_name(file.stem) if "nodes" in document else None
         if document.get("name", default_name) == view.name:

@@ -137,7 +137,7 @@ async def stale_in_answer(source: RunReader, run_id: str) -> Sequence[FileChange
     """Return the stale steps of a run that is about to get an answer, which reruns none of them."""
     try:
         return (await stale_in_resume(source, run_id, StaleCheck("keep", lambda run_id: ()))).kept
-    except (Denied, UnknownRun):  # The caller may only be allowed to answer, or the answer starts the run.
+    except Denied, UnknownRun:  # The caller may only be allowed to answer, or the answer starts the run.
         return ()
 
 

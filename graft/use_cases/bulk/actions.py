@@ -204,7 +204,7 @@ def retry_action(
             return run.status in UNSUCCESSFUL
         try:
             check_retry(await read_for_retry(reader, run.run_id, None), None)
-        except (RunConflict, UnknownRun):
+        except RunConflict, UnknownRun:
             return False
         return run.status not in FINAL
 

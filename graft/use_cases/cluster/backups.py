@@ -72,7 +72,7 @@ def lock_temporary_file(unfinished: Path) -> int:
         if not os.path.samestat(os.fstat(descriptor), os.stat(unfinished)):
             raise BlockingIOError  # a concurrent backup has just renamed this file
         os.ftruncate(descriptor, 0)
-    except (BlockingIOError, FileNotFoundError):
+    except BlockingIOError, FileNotFoundError:
         os.close(descriptor)
         raise UsageError(f"another backup is writing {unfinished}", hint="wait for it, or name another file") from None
     except BaseException:

@@ -116,7 +116,7 @@ def load_layout(directory: Path, members: int) -> DevLayout:
     path = directory / FILE
     try:
         known = path.read_bytes()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         known = None
     except OSError as error:
         raise UsageError(f"{path} cannot be read: {error.strerror}", hint=OTHER_DIRECTORY_HINT) from error
@@ -232,7 +232,7 @@ async def _poll_status(process: MemberProcess, files: TlsFiles) -> None:
                     with trio.fail_after(STATUS_TIMEOUT_SECONDS):
                         process.status = await client.status()
                     await trio.sleep(POLL_SECONDS if process.status.leader else ELECTION_POLL_SECONDS)
-        except (GraftError, trio.TooSlowError):
+        except GraftError, trio.TooSlowError:
             process.status = None
         await trio.sleep(POLL_SECONDS)
 

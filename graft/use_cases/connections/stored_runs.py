@@ -100,7 +100,7 @@ class StoredRuns(StateReader):
         )
         return evolve(deployment, triggers=tuple(triggers))
 
-    async def file(self, sha256: str, offset: int = 0) -> AsyncGenerator[bytes, None]:
+    async def file(self, sha256: str, offset: int = 0) -> AsyncGenerator[bytes]:
         from graft.storage.blobs import BlobDirectory
         from graft.storage.directory import FILES
 
@@ -135,7 +135,7 @@ class StoredRuns(StateReader):
 
         return FinalFiles(self._history.view, BlobDirectory(Path(self._data) / FILES))
 
-    async def watch(self, run_id: str, after: int = 0, *, brief: bool = False) -> AsyncGenerator[EventView, None]:
+    async def watch(self, run_id: str, after: int = 0, *, brief: bool = False) -> AsyncGenerator[EventView]:
         while True:
             is_active = self._is_active(run_id)  # before the read, so that no event is missed
             for event in self._history.events(self._stored(run_id), after, brief=brief):
@@ -147,7 +147,7 @@ class StoredRuns(StateReader):
 
     async def logs(
         self, run_id: str, path: str | None = None, *, follow: bool = False, lost: OnMemberLost = ignore_lost
-    ) -> AsyncGenerator[LogLine, None]:
+    ) -> AsyncGenerator[LogLine]:
         from graft.api.logs import ReplayFilter
         from graft.storage.blobs import BlobDirectory
         from graft.storage.directory import FILES, LOGS

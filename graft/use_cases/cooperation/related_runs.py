@@ -109,11 +109,11 @@ class RelatedRuns:
         is_in_tree.update(dict.fromkeys(chain, descends))
         return descends
 
-    def awaited(self, view: RunView) -> AsyncGenerator[RunView, None]:
+    def awaited(self, view: RunView) -> AsyncGenerator[RunView]:
         """Yield the runs that a run waits for, directly or through others, nearest first. Some may have just ended."""
         return self._with_awaited(awaited_ids(view), {view.run_id})
 
-    async def _with_awaited(self, run_ids: Iterable[str], visited: set[str]) -> AsyncGenerator[RunView, None]:
+    async def _with_awaited(self, run_ids: Iterable[str], visited: set[str]) -> AsyncGenerator[RunView]:
         pending = deque(run_ids)
         while pending:
             run_id = pending.popleft()
@@ -127,7 +127,7 @@ class RelatedRuns:
             yield other
             pending.extend(awaited_ids(other))
 
-    async def dependencies(self, view: RunView) -> AsyncGenerator[RunView, None]:
+    async def dependencies(self, view: RunView) -> AsyncGenerator[RunView]:
         """Yield the runs whose progress may let a waiting run continue.
 
         Those are the runs that it waits for. If any of them waits for a signal, the sender is unknown, so they include

@@ -38,7 +38,7 @@ async def with_run_executor(service: Service, run_id: str, plan: Plan) -> Plan:
     """Give `plan` the executor of the run with this id, if there is one. Raises RunConflict if it has another."""
     try:
         run = await service.get(run_id, brief=True)
-    except (NoQuorum, UnknownRun):
+    except NoQuorum, UnknownRun:
         return plan
     check_same_executor(run, plan)
     return with_executor(plan, run.plan.executor)

@@ -27,7 +27,7 @@ async def list_final_files(source: RunReader, run_id: str, artifacts: Sequence[A
     return [file for file in files if (PurePosixPath(file.name).name, file.sha256) not in listed]
 
 
-async def read_final_file(source: RunReader, run_id: str, file: ArtifactView) -> AsyncGenerator[bytes, None]:
+async def read_final_file(source: RunReader, run_id: str, file: ArtifactView) -> AsyncGenerator[bytes]:
     offset = 0
     while offset < file.size and (chunk := await source.read_final_file(run_id, file.sha256, offset)):
         offset += len(chunk)
@@ -65,7 +65,7 @@ def local_name(name: str) -> str:
 
 
 async def download_artifact(
-    content: AsyncGenerator[bytes, None], artifact: ArtifactView, destination: Path, *, keeps_copy: bool = False
+    content: AsyncGenerator[bytes], artifact: ArtifactView, destination: Path, *, keeps_copy: bool = False
 ) -> Path | None:
     """Download an artifact atomically. With `keeps_copy`, return the new name of a differing file that it replaces.
 

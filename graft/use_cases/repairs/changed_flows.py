@@ -32,7 +32,6 @@ from graft.use_cases.flows.loading import compile_flow
 from graft.use_cases.flows.pinning import project_modules
 from graft.usercode.by_value.files import is_by_value
 from graft.usercode.importer import source_of
-from graft.utilities.syntax_trees import parse_module
 from graft.worker.cache.imported_modules import target_modules
 from graft_dsl.grammar.names import flow_name
 
@@ -127,7 +126,7 @@ def _describe(run: RunView, targets: set[str], bundled: dict[str, str]) -> FlowN
 def _flows_in(file: Path, name: str) -> Iterator[str]:
     """Yield the functions in `file` that define a flow called `name`."""
     with suppress(OSError, SyntaxError, ValueError, RecursionError):
-        for node in parse_module(read_file(file)).body:
+        for node in ast.parse(read_file(file)).body:
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
                 for decorator in map(ast.unparse, node.decorator_list):
                     is_named = flow_name(node.name) == name or f"name={name!r}" in decorator

@@ -11,7 +11,7 @@ import tempfile
 from collections.abc import Callable, Iterator, Set
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from graft.errors import GraftError, UsageError
 from graft.plan.sim_settings import Services
@@ -19,10 +19,8 @@ from graft.use_cases.simulation.app_settings import AppSettings
 from graft.use_cases.simulation.declarations import services_in_environment
 from graft.use_cases.simulation.service_literals import read_services_of_module
 
-T = TypeVar("T")
 
-
-class Isolated(NamedTuple, Generic[T]):
+class Isolated[T](NamedTuple):
     """A loaded flow, and the variables whose decoys some code has connected to so far."""
 
     value: T
@@ -37,14 +35,14 @@ def services_to_hide(flow: str) -> Services:
     return AppSettings.of_flow(flow).services(services)
 
 
-def call_isolated(services: Services, function: Callable[[], T]) -> T:
+def call_isolated[T](services: Services, function: Callable[[], T]) -> T:
     """Call a function that imports a flow, and that is safe to repeat, without the real services."""
     with isolated(services, function) as result:
         return result.value
 
 
 @contextmanager
-def isolated(services: Services, load: Callable[[], T]) -> Iterator[Isolated[T]]:
+def isolated[T](services: Services, load: Callable[[], T]) -> Iterator[Isolated[T]]:
     """Replace the services until the block ends, and yield the result of `load`, which may be called twice."""
     if not services or _is_confined():
         yield Isolated(load())

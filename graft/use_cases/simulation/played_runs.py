@@ -468,8 +468,8 @@ def _signature_of(mock: Any) -> inspect.Signature:
     """Return the signature of a mock, or one that accepts any arguments if Python cannot tell it."""
     try:
         return inspect.signature(mock)
-    except (TypeError, ValueError):
-        # Some built-in functions have no signature, nor has an `AsyncMock` in Debian 12's Python 3.11.2.
+    except TypeError, ValueError:
+        # Some built-in functions have no signature.
         return inspect.signature(lambda *args, **kwargs: None)
 
 

@@ -15,7 +15,6 @@ from graft.platform.files import read_file
 from graft.programs.dag_builder import python_target
 from graft.programs.flow_files import find_flow
 from graft.usercode.importer import source_of
-from graft.utilities.syntax_trees import parse_module
 from graft.utilities.toml_parser import parse_toml
 
 MAX_HOPS: Final = 20  # from one name to the next, since definitions may be circular
@@ -48,7 +47,7 @@ def read_services_of_module(flow: str) -> Services | None:
             services.update(_read(flow, is_whole_module=is_whole_module))
         except _ComputedSettings:
             return None
-        except (_Computed, UsageError):  # Its definition cannot be found.
+        except _Computed, UsageError:  # Its definition cannot be found.
             continue
     return tuple(sorted(services.items()))
 
@@ -60,11 +59,11 @@ def names_variable(flow: str) -> bool:
         return False
     try:
         module = _Module.load(target.module, target.base.resolve())
-    except (_Computed, OSError, SyntaxError, ValueError, RecursionError):  # The compiler reports it.
+    except _Computed, OSError, SyntaxError, ValueError, RecursionError:  # The compiler reports it.
         return False
     try:
         _, definition = module._resolve(ast.Name(target.name))
-    except (_Computed, OSError, SyntaxError, ValueError, RecursionError):
+    except _Computed, OSError, SyntaxError, ValueError, RecursionError:
         return True
     return not isinstance(definition, ast.FunctionDef | ast.AsyncFunctionDef)
 
@@ -76,7 +75,7 @@ def _read(flow: str, *, is_whole_module: bool) -> Services:
         else:
             module = _Module.load(target.module, target.base.resolve())
             declared = module.find_services("" if is_whole_module else target.name)
-    except (OSError, SyntaxError, ValueError, AttributeError, RecursionError):
+    except OSError, SyntaxError, ValueError, AttributeError, RecursionError:
         return ()
     return valid_services(declared)
 
@@ -102,7 +101,7 @@ class _Module:
         file = source_of(f"{name}:flow", base)
         if file is None or file.suffix != ".py":
             raise _Computed
-        return cls(name, base, parse_module(file.read_bytes()), file.stem == "__init__")
+        return cls(name, base, ast.parse(file.read_bytes()), file.stem == "__init__")
 
     def find_services(self, flow: str) -> dict[str, Any]:
         """Return the `services` in the `sim=` argument of a flow, or of all flows if it has no name."""

@@ -41,7 +41,7 @@ KIND_ALIASES: Final = {"shell": "run"}  # names used in Python flows
 
 async def workload_records(
     source: RunReader, runs: AsyncIterator[RunSummary], warn: Callable[[str], None]
-) -> AsyncGenerator[dict[str, Any], None]:
+) -> AsyncGenerator[dict[str, Any]]:
     """Yield the records for the runs that finished without being cancelled, except those with async flows."""
     left_out = Counter[str]()
     known: set[str] = set()

@@ -68,7 +68,7 @@ def read_header(target: str, base: Path) -> Header | None:
     try:
         with task_file(target, base).open("rb") as file:
             return msgspec.json.decode(file.readline(), type=Header)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

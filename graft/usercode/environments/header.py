@@ -27,7 +27,7 @@ def read_header(file: Path) -> Header | None:
     """Return the header of a flow file, or None if it has none or is unreadable. Raises UsageError."""
     try:
         data = read_file(file)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     if b"///" not in data:
         return None
@@ -53,14 +53,13 @@ def valid_header(file: Path) -> Header | None:
 
 def _is_complete(lines: list[str], file: Path) -> bool:
     """Return whether the next line is outside any string. A step may embed a script that has its own header."""
+    import ast
     import tomllib
-
-    from graft.utilities.syntax_trees import parse_module
 
     text = "\n".join(lines)
     try:
-        parse_module(text) if file.suffix == ".py" else tomllib.loads(text)
-    except (SyntaxError, ValueError, RecursionError):
+        ast.parse(text) if file.suffix == ".py" else tomllib.loads(text)
+    except SyntaxError, ValueError, RecursionError:
         return False
     return True
 

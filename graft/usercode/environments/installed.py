@@ -128,7 +128,7 @@ class Installation:
     def _origin(self, name: str) -> bytes:
         try:
             return Path(self._metadata[name], "direct_url.json").read_bytes()
-        except (KeyError, OSError):
+        except KeyError, OSError:
             return b""
 
     def _require(self, name: str, version: str | None) -> str:

@@ -63,5 +63,5 @@ class InertDecoder(Decoder):
             return describe(body)
         try:
             return super()._restore(body)
-        except (LookupError, ImportError, TypeError):  # the last one if a JSON form is not hashable
+        except LookupError, ImportError, TypeError:  # the last one if a JSON form is not hashable
             return displayed({TAG: body})

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar, cast
-
-T = TypeVar("T")
+from typing import Any, cast
 
 
-def with_overrides(service: T, **methods: Callable[..., Any]) -> T:
+def with_overrides[T](service: T, **methods: Callable[..., Any]) -> T:
     """Return a proxy that has `methods`, and delegates everything else to `service`."""
     proxy = _Proxy(service)
     vars(proxy).update(methods)

@@ -60,7 +60,7 @@ class Converter:
         assert process.stdout is not None
         self._stdin, self._stdout, self._reader = process.stdin, process.stdout, reader
 
-    async def convert(self, body: Body, output: Output) -> AsyncGenerator[bytes, None]:
+    async def convert(self, body: Body, output: Output) -> AsyncGenerator[bytes]:
         """Yield the output for a table. Raises HttpError or StorageError."""
         blob = Blob(self._reader, body["blob"]["sha256"] if "blob" in body else "")
         fields: Body = {name: body[name] for name in ("codec", "length", "data", "blob") if name in body}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from hashlib import blake2b
-from typing import Annotated, Literal, TypeVar
+from typing import Annotated, Literal
 
 import msgspec
 from attrs import evolve
@@ -51,7 +51,6 @@ from graft.web.live import EVENT_STREAM, Coalescer, Update, event_stream, messag
 from graft.web.records import Cursor, Limit
 from graft.web.routing import Call, Route
 
-T = TypeVar("T")
 StepPath = Annotated[str, Meta(max_length=4096, description="The path of a step, such as `deploy/upload[2]`.")]
 At = Annotated[int, Meta(ge=0, le=1 << 53, description="The `seq` of an event, to return the state just after it.")]
 Position = Annotated[int, Meta(ge=0, le=1 << 30, description="The position of a call in its flow, from 0.")]
@@ -63,7 +62,7 @@ def _number(cursor: str) -> int | None:
     return int(cursor) if cursor else None
 
 
-async def _coalesce(call: Call, read: Callable[[], Awaitable[T]]) -> T:
+async def _coalesce[T](call: Call, read: Callable[[], Awaitable[T]]) -> T:
     scope = call.request.scope
     return await call.shared(Coalescer).read((call.caller.namespace, scope["path"], scope["query_string"]), read)
 

@@ -124,7 +124,7 @@ async def _skip_backlog(call: Call, run_id: str, after: int, last: int) -> int:
     return after if after >= expired_to else 0
 
 
-async def _messages(call: Call, run_id: str, after: int) -> AsyncGenerator[bytes, None]:
+async def _messages(call: Call, run_id: str, after: int) -> AsyncGenerator[bytes]:
     prefix, wait_seconds = RETRY, 0.0
     with call.shared(Watchers).admit():
         while True:

@@ -77,7 +77,7 @@ async def download_logs(reader: RunReader, run_id: str, path: StepPath = "") -> 
     return download(_log_text(reader, run_id, path), f"{run_id}-{path}.log" if path else f"{run_id}.log")
 
 
-async def _log_text(reader: RunReader, run_id: str, path: str) -> AsyncGenerator[bytes, None]:
+async def _log_text(reader: RunReader, run_id: str, path: str) -> AsyncGenerator[bytes]:
     chunk = bytearray()
 
     def report_lost(member: str, reason: str) -> None:

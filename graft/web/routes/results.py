@@ -93,7 +93,7 @@ async def download_table(
     """Download a data frame or an array as CSV or Parquet."""
     body = await _find_table(reader, run_id, path, pointer)
 
-    async def chunks() -> AsyncGenerator[bytes, None]:
+    async def chunks() -> AsyncGenerator[bytes]:
         async with (
             call.shared(Converters).open_download(reader) as converter,
             aclosing(converter.convert(body, format)) as converted,
@@ -121,7 +121,7 @@ async def download_output(call: Call, reader: RunReader, run_id: str, path: Step
         return download(stored, filename, payload_size(body))
     tables, end = await trio.to_thread.run_sync(lambda: MarkedResult(output).split())
 
-    async def chunks() -> AsyncGenerator[bytes, None]:
+    async def chunks() -> AsyncGenerator[bytes]:
         async with call.shared(Converters).open_download(reader) as converter:
             for text, table in tables:
                 async with aclosing(converter.convert(table, "json")) as converted:
@@ -134,7 +134,7 @@ async def download_output(call: Call, reader: RunReader, run_id: str, path: Step
     return download(chunks() if tables else _single(end), f"{run_id}-{path}.json")
 
 
-async def _single(chunk: bytes) -> AsyncGenerator[bytes, None]:
+async def _single(chunk: bytes) -> AsyncGenerator[bytes]:
     yield chunk
 
 

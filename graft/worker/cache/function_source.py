@@ -18,7 +18,6 @@ from typing import Final
 from attrs import frozen
 
 from graft.platform.files import read_file
-from graft.utilities.syntax_trees import parse_module
 
 _INTROSPECTION: Final = ("__globals__", "f_globals", "getmodule", "modules", "import_module", "__import__")
 """Names that let any module reach the globals of another."""
@@ -79,10 +78,10 @@ def is_self_contained(modules: Sequence[Path]) -> bool:
 @lru_cache(maxsize=64)
 def _statements(source: bytes) -> list[_Statement]:
     try:
-        body = [node for node in parse_module(source).body if not _is_main_guard(node)]
+        body = [node for node in ast.parse(source).body if not _is_main_guard(node)]
         graft = _graft_names(body)
         return [_describe(node, graft) for node in body]
-    except (SyntaxError, ValueError, RecursionError, MemoryError):
+    except SyntaxError, ValueError, RecursionError, MemoryError:
         return []
 
 

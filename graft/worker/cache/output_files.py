@@ -224,6 +224,6 @@ def _restore(attempt: RunningAttempt, records: _Records) -> str | None:
                 temporary.replace(target)
             finally:
                 temporary.unlink(missing_ok=True)
-        except (OSError, StorageError):
+        except OSError, StorageError:
             return str(record["path"])
     return None

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import wraps
 from hashlib import blake2b
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -21,7 +21,6 @@ from graft.worker.files.access import AbandonFlag
 
 DIGEST_BYTES: Final = 16
 
-F = TypeVar("F", bound=Callable[..., Any])
 Answer = tuple[str, tuple[Any, ...], Any]  # the probe's name, its arguments and its result
 
 _probes: Final[dict[str, Callable[..., Any]]] = {}
@@ -30,7 +29,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder().decode
 
 
-def probe(function: F) -> F:
+def probe[F: Callable[..., Any]](function: F) -> F:
     """Make a function a probe. Its name must be unique."""
     name = function.__name__
     _probes[name] = function

@@ -141,7 +141,7 @@ class RecordCheck:
             self.cause = explain_change(variables, self.initial_variables, self._key.variables)
         try:
             is_current = not self.cause and self._is_project_current(cached) and self._are_files_current(cached)
-        except (OSError, ValueError, Uncacheable):
+        except OSError, ValueError, Uncacheable:
             return False
         if is_current and not self._abandoned.is_set:
             self._verified.update(entry for entry in cached.dependencies if entry[0].startswith(_COMMON_KINDS))

@@ -256,7 +256,7 @@ class StepFiles:
             raise StepFailure("output_schema", '`output = "file"` requires `output_path`')
         try:
             return await in_thread(partial(self._store_result, name, abandoned := AbandonFlag()), abandoned)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             raise StepFailure("output_schema", f"the step did not create the file {name}", f"searched {base}") from None
         except OSError as error:
             raise StepFailure("output_schema", f"the file {name} cannot be read: {error.strerror}") from None

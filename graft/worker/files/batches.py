@@ -14,7 +14,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import outcome
 import trio
@@ -22,8 +22,6 @@ import trio
 from graft.worker.files.access import AbandonFlag
 
 TURN_SECONDS: Final = 0.02
-
-T = TypeVar("T")
 
 
 class _Check:
@@ -89,7 +87,7 @@ def _schedule_turn(queue: deque[_Check]) -> None:
         trio.lowlevel.current_trio_token().run_sync_soon(_take_turn, queue)
 
 
-async def in_batch(work: Callable[[], T], abandoned: AbandonFlag) -> T:
+async def in_batch[T](work: Callable[[], T], abandoned: AbandonFlag) -> T:
     """Do as `in_thread` does, for work that usually takes about a millisecond. It must not wait for the loop."""
     try:
         await trio.lowlevel.checkpoint_if_cancelled()

@@ -43,7 +43,7 @@ class AttemptPayloads(BlobPayloads):
         try:
             await in_thread(lambda: list(map(self._blobs.touch, hashes)), AbandonFlag())
             return replace(hit, value=await self.load_result(hit.value))
-        except (StorageError, AttemptLost):
+        except StorageError, AttemptLost:
             return None
 
     async def store_result(self, outcome: Outcome) -> Outcome:

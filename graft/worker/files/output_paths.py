@@ -108,7 +108,7 @@ def _walk(path: str) -> Iterator[str]:
 def can_overlap(first: Region, second: Region) -> bool:
     """Return whether some path may be in both regions. Two patterns that are hard to compare do overlap."""
     if ANY_DEPTH not in first and ANY_DEPTH not in second:
-        return len(first) == len(second) and all(map(_can_match, reversed(first), reversed(second)))
+        return len(first) == len(second) and all(map(_can_match, reversed(first), reversed(second), strict=False))
 
     @cache
     def overlap(left: Region, right: Region) -> bool:

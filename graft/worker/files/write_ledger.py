@@ -62,7 +62,7 @@ def read_entry(link: Path) -> LedgerEntry | None:
     try:
         ctime_ns, run, writer, digest = os.readlink(link).split(" ")
         return LedgerEntry(int(ctime_ns), run, writer, digest)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 
@@ -70,7 +70,7 @@ def write_entry(link: Path, entry: LedgerEntry) -> None:
     text = " ".join(map(str, entry))
     try:
         link.symlink_to(text)
-    except (FileExistsError, FileNotFoundError):
+    except FileExistsError, FileNotFoundError:
         link.parent.mkdir(parents=True, exist_ok=True)
         unfinished = link.with_suffix(f".{os.urandom(4).hex()}")
         unfinished.symlink_to(text)

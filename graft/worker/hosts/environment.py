@@ -104,7 +104,7 @@ def find_user(name: str) -> pwd.struct_passwd:
     """Look up a user by name or UID. A UID needs no account. Raises KeyError with a user-facing message."""
     try:
         return pwd.getpwuid(int(name)) if name.isdecimal() else pwd.getpwnam(name)
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         if name.isdecimal() and int(name) <= MAX_UID:
             return pwd.struct_passwd((name, "", int(name), int(name), "", "/", "/bin/sh"))
         raise KeyError(f"there is no user {name}") from None

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from graft.expressions import ProgramCache
 from graft.ids import KeyParts
@@ -41,17 +41,13 @@ class SentAttempt:
         self.settle(self.assignment, outcome)
 
 
-A = TypeVar("A", bound=SentAttempt)
-M = TypeVar("M")
-
-
 class _DefinedNode(NamedTuple):
     node_id: int
     node: Node  # kept alive, so that its `id()` stays unique
     inputs: tuple[str, ...]
 
 
-class AttemptSender(Generic[A, M]):
+class AttemptSender[A: SentAttempt, M]:
     """The member's side, which sends attempts and validates what is reported about them.
 
     A subclass supplies the transport, and passes the messages that it does not handle itself to `_handle_report`.

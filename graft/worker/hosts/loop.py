@@ -63,7 +63,7 @@ class SendBuffer:
             while self:
                 self._refill()
                 del self._buffer[: self._channel.send(self._buffer)]
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             pass
         except OSError:
             self._buffer.clear()
@@ -116,7 +116,7 @@ class HostLoop:
             while data := self._channel.recv(READ_BYTES):
                 messages += self._frames.feed(data)
             is_open = False
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             pass
         except OSError:
             is_open = False

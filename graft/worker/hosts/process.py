@@ -235,7 +235,7 @@ class HostProcess(AttemptSender[HostedAttempt, wire.HostMessage]):
                 if not data:
                     return False
                 self._feed(data)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             return True
         except OSError:
             pass
@@ -297,7 +297,7 @@ class HostProcess(AttemptSender[HostedAttempt, wire.HostMessage]):
                 await trio.lowlevel.wait_readable(self._raw)
                 try:  # not Trio's `recv`, which may run other tasks before it returns the data
                     data = self._raw.recv(READ_BYTES)
-                except (BlockingIOError, InterruptedError):
+                except BlockingIOError, InterruptedError:
                     continue
                 if not data:
                     break

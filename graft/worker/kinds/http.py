@@ -331,7 +331,7 @@ def _charset(attempt: RunningAttempt, response: httpx2.Response) -> str:
     charset = response.charset_encoding or "utf-8"
     try:
         b" ".decode(charset, "replace")
-    except (LookupError, ValueError):  # unknown, or a codec that is not a charset (`base64`, `undefined`)
+    except LookupError, ValueError:  # unknown, or a codec that is not a charset (`base64`, `undefined`)
         attempt.log.note(attempt.redact(f"unknown response charset {charset[:80]!r}; decoding as UTF-8"))
         return "utf-8"
     return charset
@@ -410,7 +410,7 @@ def retry_after_ms(headers: Any, wall: float | None = None) -> int | None:
         when = parsedate_to_datetime(text)
         when = when if when.tzinfo else when.replace(tzinfo=UTC)
         seconds = when.timestamp() - (time.time() if wall is None else wall)
-    except (ValueError, TypeError, LookupError, OverflowError):  # OverflowError: a year out of range
+    except ValueError, TypeError, LookupError, OverflowError:  # OverflowError: a year out of range
         return None
     return max(0, int(seconds * 1000))
 

@@ -57,7 +57,7 @@ class HttpClient:
             request.extensions["trace"] = trace
         try:
             return await _send(self.http, request)
-        except (httpx2.ReadError, httpx2.WriteError, httpx2.RemoteProtocolError):
+        except httpx2.ReadError, httpx2.WriteError, httpx2.RemoteProtocolError:
             if not (may_resend and is_reused):
                 raise
         return await _send(self._unpooled, request)

@@ -198,7 +198,7 @@ def duplicate_stream(stream: TextIO | None) -> TextIO | None:
     """Return an equivalent stream on a duplicate descriptor, or `stream` itself if it is not on 1 or 2."""
     try:
         fd = -1 if stream is None else stream.fileno()
-    except (OSError, ValueError, AttributeError):
+    except OSError, ValueError, AttributeError:
         return stream
     if stream is None or fd not in (1, 2):
         return stream

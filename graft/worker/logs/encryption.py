@@ -82,7 +82,7 @@ class _Frames:
                 try:
                     _, offset, length, nonce = _PREFIX.unpack_from(data, start)
                     text = self._cipher.decrypt(nonce, data[body : body + length + TAG_BYTES], data[start:body])
-                except (struct.error, InvalidTag):
+                except struct.error, InvalidTag:
                     continue
                 yield _Frame(offset, text)
 

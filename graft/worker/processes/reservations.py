@@ -68,7 +68,7 @@ def reserve() -> Reservation:
             _check_owner(root)
             os.chmod(root, 0o711)  # A service may hand its directory to another user.
             reservation = Reservation(root, port)
-        except (BlockingIOError, FileNotFoundError, FileExistsError):
+        except BlockingIOError, FileNotFoundError, FileExistsError:
             continue
         try:
             os.mkdir(reservation.directory, 0o700)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -21,9 +21,6 @@ if TYPE_CHECKING:
 MIN_BACKOFF_SECONDS: Final = 0.01
 MAX_BACKOFF_SECONDS: Final = 0.25  # maximum backoff
 IDLE_SECONDS: Final = 2.0  # time to wait when no other attempt is running
-
-
-T = TypeVar("T")
 
 
 class Shortage(Exception):
@@ -41,7 +38,7 @@ def reporting_shortage(prefix: str, errnos: frozenset[int] | None = SHORTAGE_ERR
         raise Shortage(f"{prefix}: {error.strerror or error}") from None
 
 
-async def retry_shortage(attempt: RunningAttempt, operation: Callable[[], Awaitable[T]]) -> T:
+async def retry_shortage[T](attempt: RunningAttempt, operation: Callable[[], Awaitable[T]]) -> T:
     """Call `operation` until it stops raising Shortage, and return its result. Raises AttemptLost."""
     delay, idle_seconds = MIN_BACKOFF_SECONDS, 0.0
     while True:

@@ -131,7 +131,7 @@ def _is_alive(process: ProcessRecord, groups: set[int]) -> bool:
 def _exists(group: int) -> bool:
     try:
         os.killpg(group, 0)
-    except (ProcessLookupError, PermissionError):
+    except ProcessLookupError, PermissionError:
         return False
     return True
 

@@ -16,12 +16,11 @@ from contextlib import suppress
 from contextvars import Context
 from functools import partial
 from queue import SimpleQueue
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import outcome
 import trio
 
-T = TypeVar("T")
 Deliver = Callable[["outcome.Outcome[Any]"], None]
 
 
@@ -70,7 +69,7 @@ class FlowThread:
         return True
 
 
-class ThreadCall(Generic[T]):
+class ThreadCall[T]:
     """A call that Trio has queued on a thread. Raises RuntimeError if the thread cannot start."""
 
     def __init__(self, thread: FlowThread, function: Callable[[], T]) -> None:

@@ -102,7 +102,7 @@ def _snapshot(read: Callable[[], object]) -> list[object]:
 
 
 def _differ(before: list[object], after: list[object]) -> bool:
-    return len(before) != len(after) or not all(map(_is_same, before, after))
+    return len(before) != len(after) or not all(map(_is_same, before, after, strict=False))
 
 
 def _is_same(old: object, new: object) -> bool:

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 import trio
@@ -39,7 +39,6 @@ if TYPE_CHECKING:
     from graft.worker.attempt import RunningAttempt
     from graft.worker.resources import WorkerResources
 
-T = TypeVar("T")
 MIN_PATTERN_BYTES: Final = 8  # shorter encodings of a secret occur by chance in binary data
 MAX_PATHS: Final = 5  # in a warning
 
@@ -129,7 +128,7 @@ def _secret_patterns(attempt: RunningAttempt) -> list[bytes]:
     return sorted(verbatim.union(pattern for pattern in redactor.patterns if len(pattern) >= MIN_PATTERN_BYTES))
 
 
-async def with_decoder(attempt: RunningAttempt, inputs: Any, use: Callable[[Any], T]) -> T:
+async def with_decoder[T](attempt: RunningAttempt, inputs: Any, use: Callable[[Any], T]) -> T:
     """Call `use` with a decoder, or with None if `inputs` have no tags. Raises StepFailure."""
     if not has_tags(inputs):
         return use(None)
@@ -231,7 +230,7 @@ def _import(resources: WorkerResources, base: Path, name: str) -> Any:
     return trio.from_thread.run_sync(import_module, name, name, base, trio_token=resources.trio_token)
 
 
-async def _in_thread(attempt: RunningAttempt, function: Callable[[], T]) -> T:
+async def _in_thread[T](attempt: RunningAttempt, function: Callable[[], T]) -> T:
     if attempt.resources.is_inline:
         return function()
     if attempt.heartbeat is not None:  # the step's code is not running, so it cannot send any

@@ -40,7 +40,7 @@ def python(nobody):
     for candidate in (sys.executable, shutil.which(f"python3.{sys.version_info.minor}", path=os.defpath)):
         try:
             subprocess.run([candidate or "", "-c", "import graft.client"], env=variables, check=True, **nobody)
-        except (OSError, subprocess.CalledProcessError):
+        except OSError, subprocess.CalledProcessError:
             continue
         return candidate
     pytest.skip("the user nobody cannot run this version of Python, or import Graft")

@@ -172,7 +172,7 @@ class Falling(Cluster):
 
     falls = 1
 
-    async def backup(self, *, with_files: bool = True) -> AsyncGenerator[bytes, None]:
+    async def backup(self, *, with_files: bool = True) -> AsyncGenerator[bytes]:
         yield b"all "
         if self.falls:
             self.falls -= 1

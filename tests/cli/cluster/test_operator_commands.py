@@ -71,7 +71,7 @@ class Cluster:
 
         return change
 
-    async def backup(self, *, with_files: bool = True) -> AsyncGenerator[bytes, None]:
+    async def backup(self, *, with_files: bool = True) -> AsyncGenerator[bytes]:
         yield b"all state"
 
 

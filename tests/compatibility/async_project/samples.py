@@ -11,7 +11,7 @@ from decimal import Decimal
 from fractions import Fraction
 from pathlib import Path, PurePosixPath, PureWindowsPath
 from string import Template
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -21,7 +21,6 @@ import pydantic
 
 import graft
 
-T = TypeVar("T")
 Span = namedtuple("Span", "start end")
 
 
@@ -71,7 +70,7 @@ class Order:
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
-class Box(Generic[T]):
+class Box[T]:
     item: T
 
 
@@ -105,7 +104,7 @@ class Admin(User):
         return since.year
 
 
-class Page(pydantic.BaseModel, Generic[T]):
+class Page[T](pydantic.BaseModel):
     items: list[T]
 
 

@@ -231,7 +231,7 @@ async def test_large_file_uses_a_dedicated_connection_if_supported(tmp_path: Pat
     )
     small, large = blobs.put([b"small"]), blobs.put([b"large" * 500_000])
 
-    async def file(request: pb.FileRequest, _caller: object) -> AsyncGenerator[pb.FileChunk, None]:
+    async def file(request: pb.FileRequest, _caller: object) -> AsyncGenerator[pb.FileChunk]:
         requests.append(request)
         chunks = list(blobs.read(request.sha256))
         if is_new and request.apart and len(chunks) > 1:
@@ -260,7 +260,7 @@ async def test_idle_file_connection_is_closed(monkeypatch: pytest.MonkeyPatch) -
     """Otherwise connections would accumulate as workers come and go."""
     monkeypatch.setattr("graft.transport.channel_pool.UNUSED_SECONDS", 0.1)
 
-    async def file(request: pb.FileRequest, _caller: object) -> AsyncGenerator[pb.FileChunk, None]:
+    async def file(request: pb.FileRequest, _caller: object) -> AsyncGenerator[pb.FileChunk]:
         yield pb.FileChunk(data=b"content")
 
     services = {"Workflows": {"File": file}}

@@ -71,7 +71,7 @@ async def test_a_program_built_on_one_member_runs_on_another(tmp_path):
 def public_directory():
     try:
         subprocess.run([sys.executable, "-c", "import graft"], user="nobody", cwd="/", capture_output=True, check=True)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         pytest.skip("needs root, and a Python that the user `nobody` can read")
     with tempfile.TemporaryDirectory() as directory:
         os.chmod(directory, 0o755)

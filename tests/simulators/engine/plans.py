@@ -196,7 +196,7 @@ class _PlanGenerator:
         """Add resource requirements to some tasks."""
         rate = self.rng.choice((0, 0, 300, 900))
         for number, block in enumerate(self.blocks):
-            nodes = tuple(map(self._with_resources, block.nodes, [rate] * len(block.nodes)))
+            nodes = tuple(map(self._with_resources, block.nodes, [rate] * len(block.nodes), strict=False))
             self.blocks[number] = evolve(block, nodes=nodes)
 
     def _with_resources(self, node: Node, rate: int) -> Node:

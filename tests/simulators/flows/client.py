@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import aclosing, asynccontextmanager
 from functools import partial
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 import trio
 
@@ -30,8 +30,6 @@ ALIVE_SECONDS: Final = 1.0  # liveness polling interval
 CALL_SECONDS: Final = 10.0
 RETRY_SECONDS: Final = 0.1
 END_OF_STREAM: Final = object()
-
-T = TypeVar("T")
 
 
 class ServerProcess(Protocol):
@@ -160,7 +158,7 @@ async def watch_run(members: Mapping[str, ServerProcess], run_id: str) -> None:
         assert status in FINAL, f"the watch finished while the run is {status}"
 
 
-async def _retry(request: Callable[[], Awaitable[T]], *, must_exist: bool = True) -> T:
+async def _retry[T](request: Callable[[], Awaitable[T]], *, must_exist: bool = True) -> T:
     """Retry transient errors, which time jumps make common. `UnknownRun` is transient unless `must_exist`."""
     while True:
         try:

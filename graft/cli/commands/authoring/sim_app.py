@@ -168,7 +168,7 @@ def _run_sweep(name: str, arguments: list[str], variables: Mapping[bytes, bytes]
 def _forward_record(name: str, line: str) -> None:
     try:
         record = {"flow": name, **json.loads(line)}
-    except (ValueError, TypeError):  # The user's code has printed it.
+    except ValueError, TypeError:  # The user's code has printed it.
         note(line.rstrip())
     else:
         out_json(record)

@@ -111,7 +111,7 @@ def command(
 
 async def _in_order(
     source: RunReader, query: RunQuery, limit: int | None, order: RunOrder
-) -> AsyncGenerator[RunSummary, None]:
+) -> AsyncGenerator[RunSummary]:
     """Yield the first `limit` of all matching runs."""
     key, best = partial(sort_key, order, now_ms()), list["RunSummary"]()
     async with aclosing(source.find(query, limit if order == "newest" else None)) as runs:

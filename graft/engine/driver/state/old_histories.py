@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from itertools import islice, takewhile
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -35,8 +35,6 @@ from graft.engine.records import (
     value_key,
 )
 from graft.statuses import RESTARTED
-
-T = TypeVar("T")
 
 MAX_HISTORIES: Final = 1000  # that expire together
 BATCH_SIZE: Final = 500  # rows that are read for one command
@@ -83,7 +81,7 @@ def expiry_commands(view: StateView, run: Run, histories: Sequence[OldHistory]) 
     )
 
 
-def _batched(items: Iterator[T]) -> Iterator[tuple[T, ...]]:
+def _batched[T](items: Iterator[T]) -> Iterator[tuple[T, ...]]:
     while batch := tuple(islice(items, BATCH_SIZE)):
         yield batch
 

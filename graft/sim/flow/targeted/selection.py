@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from graft.plan.sim_settings import CANCEL, INVARIANT_KINDS, TARGETED_FAULTS
 from graft.sim.faults import Fault
 from graft.sim.flow.task_faults import TaskPoint
 from graft.sim.rng import stream
-
-T = TypeVar("T")
 
 ASSUMPTIONS: Final = frozenset({*INVARIANT_KINDS, "assertion", "left_behind"})
 """The rules that a correct flow may break when it is cancelled.
@@ -20,7 +18,7 @@ step's effect behind, although no failure could.
 """
 
 
-def sample_points(courses: Iterable[tuple[T, Sequence[TaskPoint]]], kinds: Container[str]) -> list[tuple[T, Fault]]:
+def sample_points[T](courses: Iterable[tuple[T, Sequence[TaskPoint]]], kinds: Container[str]) -> list[tuple[T, Fault]]:
     """Return the first and the last fault of each site, each with the first course that reaches the site.
 
     Any prefix is a good sample: every step and wait comes once before any comes again.

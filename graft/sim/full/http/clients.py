@@ -171,7 +171,7 @@ class _MemoryTransport(asyncio.Transport):
             self._protocol.set_exception(aiohttp.ClientConnectorError(self._request.connection_key, error))
         except TimeoutError as error:
             self._protocol.set_exception(aiohttp.ServerTimeoutError(str(error)))
-        except (OperationBlocked, ConnectionResetError):  # the sandbox reports the former
+        except OperationBlocked, ConnectionResetError:  # the sandbox reports the former
             self.close()
 
     def _deliver(self, data: bytes) -> None:

@@ -199,7 +199,7 @@ def _locate(url: str, owner: str) -> Server:
         raise malformed
     try:
         settings = psycopg.conninfo.conninfo_to_dict(url)
-    except (psycopg.Error, UnicodeError):
+    except psycopg.Error, UnicodeError:
         raise malformed from None
     if not re.fullmatch("[0-9,]*", settings.get("port", "")):
         raise malformed

@@ -7,7 +7,7 @@ crosses the border of a nursery ends at that border.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Final, Generic, Protocol, TypeVar
+from typing import Final, Protocol
 
 from attrs import define, field
 
@@ -28,11 +28,8 @@ class Member(Protocol):
     def call(self) -> CallView | None: ...
 
 
-S = TypeVar("S", bound=Member)
-
-
 @define(eq=False)
-class Nursery(Generic[S]):
+class Nursery[S: Member]:
     """The steps of a nursery, a task group or `.map()`, or those of a whole scope.
 
     Attributes:
@@ -60,7 +57,7 @@ class Nursery(Generic[S]):
         return "failed" if statuses & BAD else "succeeded" if "succeeded" in statuses else "cancelled"
 
 
-def nest(scope: str, steps: Iterable[S]) -> Nursery[S]:
+def nest[S: Member](scope: str, steps: Iterable[S]) -> Nursery[S]:
     """Group the steps of the scope at the path `scope` by nursery. Steps other than calls stay at the top."""
     top, nurseries = Nursery[S](scope), dict[str, Nursery[S]]()
     chains: dict[str, list[S | Nursery[S]]] = {}  # by step: the members that contain it, outermost first
@@ -82,7 +79,7 @@ def nest(scope: str, steps: Iterable[S]) -> Nursery[S]:
     return top
 
 
-def _connect(
+def _connect[S: Member](
     parent: Nursery[S], sources: list[S | Nursery[S]], targets: list[S | Nursery[S]], order: dict[str, int]
 ) -> None:
     """Add an edge to the innermost nursery that contains both of its ends."""

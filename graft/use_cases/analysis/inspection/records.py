@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 from attrs import NOTHING, AttrsInstance, fields_dict, frozen
 
@@ -13,10 +13,9 @@ from graft.use_cases.analysis.causes import Cause
 from graft.use_cases.analysis.step_details import AttemptView
 
 OperationName = Literal["cancel", "pause", "unpause", "resume", "retry", "upgrade"]
-T = TypeVar("T", bound=AttrsInstance)
 
 
-def build_from(cls: type[T], source: object, /, **given: Any) -> T:
+def build_from[T: AttrsInstance](cls: type[T], source: object, /, **given: Any) -> T:
     """Build a record from the `given` fields, and take its other required ones from the attributes of `source`."""
     required = (name for name, field in fields_dict(cls).items() if field.default is NOTHING)
     return cls(**{name: getattr(source, name) for name in required if name not in given}, **given)
