@@ -183,7 +183,7 @@ class StoredJson:
             return self._large_entries[id(entry)].select(inner, gradually=gradually)
 
         part = None
-        if selection is not None and self._entries is not None and self._aliases.keys().isdisjoint(selection):
+        if selection is not None and self._entries is not None and selection.keys().isdisjoint(self._aliases):
             part = pick(self._entries, selection, read)
         return decode_stored(self.data, gradually=gradually) if part is None else part
 

@@ -28,15 +28,17 @@ pytestmark = [
 
 @pytest.fixture
 def changed_libraries(release):
-    """Unpack the runs, and yield the libraries whose version differs from the recorded one."""
+    """Unpack the runs, and yield Python and the libraries if their version differs from the recorded one."""
     with claim_directory(DIRECTORY):
         recorded = unpack(release)
         installed = installed_versions()
-        yield {library for library in LIBRARIES if installed[library] != recorded[library]}
+        yield {name for name in ("python", *LIBRARIES) if installed[name] != recorded[name]}
 
 
 def test_local_runs_finish_with_their_pinned_code(release, changed_libraries):
     expected = {name: outcome for name, outcome in EXPECTED[release].items() if name not in changed_libraries}
+    if "python" in changed_libraries:  # The recorded digests cover the `repr` of an OrderedDict, which 3.12 changed.
+        expected["standard"] = {"result": ["collections passed on", "collections built"]}
     assert drive(None, "finish", expected) == expected
 
 

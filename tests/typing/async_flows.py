@@ -43,11 +43,11 @@ async def steps(texts: list[str], by_name: dict[str, str]) -> str:
 
 @flow
 async def concurrency() -> None:
-    # mypy infers `int | Any` for these, and pyright `int`.
+    # mypy infers `Any` for these, and pyright `int`.
     length, paid = await asyncio.gather(count("a"), charge(3))
-    length.upper()  # type: ignore[union-attr]
+    length.upper()  # pyright: ignore[reportAttributeAccessIssue]
     paid["id"].upper()
-    (await asyncio.wait_for(child("a"), 3)).upper()  # type: ignore[union-attr]
+    (await asyncio.wait_for(child("a"), 3)).upper()  # pyright: ignore[reportAttributeAccessIssue]
     assert_type(asyncio.create_task(count("a")), asyncio.Task[int])
     async with asyncio.TaskGroup() as group:
         assert_type(group.create_task(child("a")), asyncio.Task[int])
