@@ -4,7 +4,7 @@ The first boot runs `before.sh`, which ends by having QEMU killed. That loses th
 disk it neither tears nor reorders writes. The second boot runs `after.sh`, which continues the runs and reports what
 their later steps see. Each scenario has its own disk, so that no sync of another covers it.
 
-It needs root on Debian 12, Python 3.11, uv, and `apt install debootstrap qemu-system-arm cpio kmod`, but not KVM.
+It needs root on Debian 12, uv, micromamba, and `apt install debootstrap qemu-system-arm cpio kmod`, but not KVM.
 """
 
 import argparse
@@ -45,17 +45,17 @@ def install(root, commit):
         shutil.copy(project / "examples/deploy/systemd/graft.service", root / "etc/systemd/system")
         run("uv", "build", "--quiet", "--wheel", "--out-dir", source, project)
         venv = source / ".venv"
-        site = venv / "lib/python3.11/site-packages"
-        platform = ("--python", "3.11", "--python-platform", "aarch64-manylinux_2_36", "--only-binary", ":all:")
+        site = venv / "lib/python3.14/site-packages"
+        platform = ("--python", "3.14", "--python-platform", "aarch64-manylinux_2_36", "--only-binary", ":all:")
         constraints = project / "constraints.txt"
         run("uv", "pip", "install", "--quiet", *platform, "--target", site, "-c", constraints, *source.glob("*.whl"))
     (venv / "bin").mkdir()
-    (venv / "pyvenv.cfg").write_text("home = /usr/bin\n")
-    (venv / "bin/python").symlink_to("/usr/bin/python3")
+    (venv / "pyvenv.cfg").write_text("home = /opt/python/bin\n")
+    (venv / "bin/python").symlink_to("/opt/python/bin/python3")
     script = (site / "bin/graft").read_text().partition("\n")[2]
     (venv / "bin/graft").write_text(f"#!/opt/graft/.venv/bin/python\n{script}")
     (venv / "bin/graft").chmod(0o755)
-    run("python3.11", "-m", "compileall", "-q", "-s", root, "-p", "/", site)
+    run("python3.14", "-m", "compileall", "-q", "-s", root, "-p", "/", site)
 
 
 def boot(guest, job):

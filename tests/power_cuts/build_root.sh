@@ -3,7 +3,7 @@
 set -euo pipefail
 rm -rf root initrd
 debootstrap --arch=arm64 --foreign --variant=minbase \
-    --include=systemd-sysv,dbus,python3,procps,busybox-static,linux-image-cloud-arm64 bookworm root > debootstrap.log
+    --include=systemd-sysv,dbus,procps,busybox-static,linux-image-cloud-arm64 bookworm root > debootstrap.log
 [ ! -L root/proc ] || { rm root/proc; mkdir root/proc; }
 # Unpacking replaces debootstrap's second stage, which is slow under emulation.
 for deb in root/var/cache/apt/archives/*.deb; do
@@ -15,7 +15,9 @@ tr -d - < /proc/sys/kernel/random/uuid > root/etc/machine-id
 echo guest > root/etc/hostname
 echo '127.0.0.1 localhost guest' > root/etc/hosts
 : > root/etc/resolv.conf
-python3.11 -m compileall -q -x sitecustomize -s root -p / root/usr/lib/python3.11
+micromamba create --yes --quiet --prefix "$PWD/root/opt/python" --relocate-prefix /opt/python --always-copy \
+    --platform linux-aarch64 --override-channels --channel conda-forge python=3.14
+python3.14 -m compileall -q -x /test/ -s root -p / root/opt/python/lib/python3.14
 
 cat > root/etc/systemd/system/job.service <<'END'
 [Unit]
