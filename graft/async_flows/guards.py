@@ -50,7 +50,7 @@ _FORBIDDEN: Final = {
         USE_NETWORK,
     ),
     **dict.fromkeys(("subprocess.Popen", "os.system", "os.exec", "os.fork", "os.posix_spawn"), "start a subprocess"),
-    **dict.fromkeys(("_thread.start_joinable_thread", "_thread.start_new_thread"), "start a thread"),
+    **dict.fromkeys(("graft.start_thread", "_thread.start_new_thread"), "start a thread"),
 }
 _TOLERATED: Final = {
     **dict.fromkeys(

@@ -221,7 +221,8 @@ async def test_a_record_that_inherits_content_is_refused_where_it_is_produced(lo
 
 @task
 def throttled():
-    raise urllib.error.HTTPError("https://example.com", 429, "slow down", {}, None)
+    with urllib.error.HTTPError("https://example.com", 429, "slow down", {}, None) as error:
+        raise error
 
 
 @flow

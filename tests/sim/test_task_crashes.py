@@ -140,6 +140,7 @@ def test_a_crash_reveals_the_bug(body, problem):
     ),
     ids=range(15),
 )
+@pytest.mark.filterwarnings("ignore::ResourceWarning")  # A crashed task does not close its files.
 def test_a_correct_task_passes_every_crash_point(body):
     simulator = flow(body)
     sweep = sweep_tasks(simulator)

@@ -7,7 +7,7 @@ import os
 import re
 import socket
 from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -377,7 +377,11 @@ async def test_oversized_request_fails_the_stream() -> None:
         yield graft_pb2.StartRequest(run_id="a", plan=bytes(QUICK.max_message_bytes))
         await trio.sleep_forever()
 
-    async with pair() as (_, channel), channel.stream("Workflows", "StartMany", requests()) as replies:
+    async with (
+        aclosing(requests()) as stream,
+        pair() as (_, channel),
+        channel.stream("Workflows", "StartMany", stream) as replies,
+    ):
         with trio.fail_after(60), pytest.raises(GraftError, match="is larger than"):
             await anext(replies)
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import builtins
 import contextlib
+import functools
 import io
 import os
 import select
@@ -18,6 +19,8 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from typing import IO, Any, TextIO
+
+from graft.platform.os_functions import replace_os_function
 
 READ_BYTES = 1 << 16
 
@@ -80,7 +83,7 @@ class StandardDescriptors:
             self._poll.register(pipe.read_fd, select.POLLIN)
         self._open, self._close, self._pid = io.open, os.close, os.getpid()
         builtins.open = io.open = _DuplicatingOpen(io.open)
-        os.close = self._close_fd
+        replace_os_function("close", functools.wraps(os.close)(lambda fd: self._close_fd(fd)))
 
     def _close_fd(self, fd: int) -> None:
         """Act as `os.close`, but reopen standard descriptors, except in a fork, which may be daemonizing."""
@@ -120,7 +123,7 @@ class StandardDescriptors:
 
     def close(self) -> None:
         builtins.open = io.open = self._open
-        os.close = self._close
+        replace_os_function("close", self._close)
         for fd in (0, 1, 2):
             if fd in self._originals:
                 os.dup2(self._originals[fd], fd)

@@ -23,6 +23,7 @@ import contextlib
 import errno
 import functools
 import os
+import sys
 import threading
 from collections.abc import Callable, Mapping
 from typing import Any, NoReturn
@@ -197,6 +198,7 @@ def _wrap_exit(real_exit: Callable[[int], NoReturn], process: int) -> Callable[[
 def _wrap_thread_start(start: Callable[[threading.Thread], None]) -> Callable[[threading.Thread], None]:
     @functools.wraps(start)
     def begin(thread: threading.Thread) -> None:
+        sys.audit("graft.start_thread")  # for the guards of async flows
         if not thread.name.startswith("Trio thread"):  # Trio reuses these threads for other steps
             mark_thread(thread)
         start(thread)

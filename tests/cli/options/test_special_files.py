@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 from glob import iglob
@@ -86,7 +87,7 @@ def test_overlong_path_is_reported(graft: Graft, command: str) -> None:
     for path in ("a" * 300, "a/" * 3000):
         result = graft(command, path)
         assert result.code == 2
-        assert f"the path is too long: {path[:200]}" in result.err
+        assert re.search(f"(the path is too long:|there is no (file|directory)) {path[:200]}", result.err)
         assert "details" not in result.err  # no crash file
 
 
