@@ -150,7 +150,7 @@ def _is_kept(cls: type, name: str, rebuilt: Any) -> bool:
 
 def _code_of(member: Any) -> object:
     code = getattr(inspect.unwrap(getattr(member, "fget", member)), "__code__", None)
-    return code and (code.co_code, code.co_names)
+    return code and (code.co_code[::2], code.co_names)  # The operands of an attrs `__hash__` vary with the hash seed.
 
 
 def _dumps_differently(model: Any, copy: Any) -> bool:

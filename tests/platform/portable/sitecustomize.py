@@ -23,8 +23,6 @@ for module, names in LINUX_ONLY.items():
     for name in names.split():
         vars(module).pop(name, None)
     module.__all__ = [name for name in getattr(module, "__all__", dir(module)) if hasattr(module, name)]
-if any("import supervisor" in word for word in sys.orig_argv):  # Trio's Linux backend needs it in other processes
-    del os.waitid
 
 
 def reject_linux_calls(event, arguments):
