@@ -107,6 +107,12 @@ def announce():
     os.close(os.open(f"{HERE}/counts/{os.getpid()}", os.O_CREAT | os.O_WRONLY))
 
 
+def announce_fork():
+    """Skip a fork that only executes a command, since the cache would take the report for the command's output."""
+    if sys._getframe(1).f_code.co_name != "fork_session":
+        announce()
+
+
 def report():
     sys.setprofile(None)
     with open(f"{HERE}/counts/{os.getpid()}", "wb") as file:
@@ -137,7 +143,7 @@ if __name__ == "sitecustomize":
     os.sched_getaffinity = lambda pid: {0, 1}
     os._exit = report_and_exit
     _thread.start_new_thread = start_counted_thread
-    os.register_at_fork(after_in_child=announce)
+    os.register_at_fork(after_in_child=announce_fork)
     announce()
     atexit.register(report)
     sys.addaudithook(follow_isolated_python)
