@@ -19,9 +19,11 @@ import re
 import subprocess
 import threading
 import time
+from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Set
 from contextlib import suppress
 from functools import cached_property, lru_cache
+from operator import attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 from weakref import WeakSet
@@ -89,10 +91,14 @@ class Snapshot:
     def listing(self) -> Listing:
         return {name: file.digest for name, file in self.files.items()}
 
-    def has_changed_during(self, name: bytes, periods: Iterable[range]) -> bool:
+    def has_changed_during(self, name: bytes, periods: list[range]) -> bool:
+        """The periods must be sorted, and must not overlap."""
         while name not in self.files and name != b"./":  # A removal changes the directory.
             name = (os.path.dirname(name.rstrip(b"/")) or b".") + b"/"
-        return name in self.files and any(self.files[name].ctime_ns in period for period in periods)
+        if (file := self.files.get(name)) is None:
+            return False
+        later = bisect_right(periods, file.ctime_ns, key=attrgetter("start"))
+        return later > 0 and file.ctime_ns in periods[later - 1]
 
     def _add_directory(self, path: str, prefix: bytes, depth: int = MAX_DEPTH) -> None:
         try:
@@ -408,9 +414,7 @@ class Project:
     def _periods(self, last: _Execution, *, only_cached: bool = False) -> list[range]:
         """Return when steps ran after this one, in the earlier runs that have used its entry."""
         times = {run: time_ns for run, time_ns in last.uses.items() if run != self._run}
-        return list(
-            periods_since(self._assignment, self._attempt.resources.output_locks, times, only_cached=only_cached)
-        )
+        return periods_since(self._assignment, self._attempt.resources.output_locks, times, only_cached=only_cached)
 
     def _load(self, left: Left) -> Listing | None:
         return self._store.read(("left", left), Listing) if isinstance(left, bytes) else left

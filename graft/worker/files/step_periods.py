@@ -9,8 +9,10 @@ Everything here blocks.
 from __future__ import annotations
 
 import os
+import threading
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
@@ -20,6 +22,7 @@ from graft.worker.files.write_ledger import PERIODS_DIRECTORY, LedgerEntry, read
 
 _MARKER: Final = "/has-cached-directory"  # among a run's private ledger entries
 _CACHED: Final = "-cached"  # ends the name of the entry for a node's cached steps
+_READING: Final = threading.Lock()
 
 
 def start_recording_periods(assignment: Assignment) -> None:
@@ -61,23 +64,40 @@ def periods_of(
     assignment: Assignment, locks: OutputLocks, nodes: Collection[str] | None, *, only_cached: bool = False
 ) -> Iterator[range]:
     """Yield the periods, in nanoseconds, of some root nodes or of all, in the runs of the attempt's data directory."""
-    return (period for _, period in _read_periods(assignment, locks, nodes, only_cached))
+    names = [""] if nodes is None else map(short_digest, nodes)
+    prefixes = tuple(_prefix(assignment) + name for name in names)
+    return (period for _, period in _read_periods(locks, prefixes, only_cached))
 
 
 def periods_since(
     assignment: Assignment, locks: OutputLocks, times: Mapping[str, int], *, only_cached: bool = False
-) -> Iterator[range]:
-    """Yield the periods of some runs, each from the time that `times` has for its `run_digest`."""
-    for run, period in _read_periods(assignment, locks, None, only_cached):
-        if run in times:
-            yield range(max(period.start, times[run]), period.stop)
+) -> list[range]:
+    """Return the periods of some other runs, each from the time that `times` has for its `run_digest`.
+
+    They are sorted, and do not overlap.
+    """
+    with _READING:  # Or else all steps that start together would read them.
+        by_run = _periods_by_run(run_digest(assignment), locks, _prefix(assignment), only_cached) if times else {}
+    spans = ((max(period.start, time), period.stop) for run, time in times.items() for period in by_run.get(run, ()))
+    merged: list[range] = []
+    for start, stop in sorted(spans):
+        if merged and start <= merged[-1].stop:
+            merged[-1] = range(merged[-1].start, max(stop, merged[-1].stop))
+        elif start < stop:
+            merged.append(range(start, stop))
+    return merged
 
 
-def _read_periods(
-    assignment: Assignment, locks: OutputLocks, nodes: Collection[str] | None, only_cached: bool
-) -> Iterator[tuple[str, range]]:
-    names = [""] if nodes is None else map(short_digest, nodes)
-    prefixes = tuple(_prefix(assignment) + name for name in names)
+@lru_cache(maxsize=8)
+def _periods_by_run(reader: str, locks: OutputLocks, prefix: str, only_cached: bool) -> dict[str, list[range]]:
+    """Read the periods once for all steps of the run `reader`. Those that other runs add later cost at most a miss."""
+    by_run: dict[str, list[range]] = {}
+    for run, period in _read_periods(locks, (prefix,), only_cached):
+        by_run.setdefault(run, []).append(period)
+    return by_run
+
+
+def _read_periods(locks: OutputLocks, prefixes: tuple[str, ...], only_cached: bool) -> Iterator[tuple[str, range]]:
     with suppress(OSError):
         directory = locks.directory().with_name(PERIODS_DIRECTORY)
         for name in os.listdir(directory):

@@ -16,6 +16,7 @@ from graft.platform import file_tracing
 from graft.platform.mounts import tracks_mapped_writes
 from graft.worker.cache.accesses import is_outside_data
 from graft.worker.cache.project import Project
+from graft.worker.files import step_periods
 
 pytestmark = pytest.mark.skipif(bool(file_tracing.find_obstacle()), reason=file_tracing.find_obstacle())
 
@@ -471,3 +472,14 @@ def test_the_items_of_a_map_read_a_new_file_once_and_a_second_run_does_not(graft
     assert [count_reads(), count_reads()] == [1, 0]
     write("flow.toml", flow + "cache = '1d'")
     assert [count_reads(), count_reads("--no-cache")] == [0, 1]
+
+
+def test_untraced_nodes_read_the_periods_of_earlier_runs_together(graft, write, monkeypatch):
+    monkeypatch.setenv("GRAFT_OBSERVE", "off")
+    write("flow.toml", "".join(f"nodes.n{n} = {{ run = 'echo {n} > {n}', cache = '1d' }}\n" for n in range(8)))
+    assert graft("run", "flow.toml").code == 0
+    reads = []
+    read = step_periods._read_periods
+    monkeypatch.setattr(step_periods, "_read_periods", lambda *arguments: reads.append(1) or read(*arguments))
+    assert graft("run", "flow.toml").code == 0
+    assert 0 < len(reads) <= 2
