@@ -86,7 +86,7 @@ def _remove_directory(directory):
 
 def check_out(release, directory, paths=("graft", "dsl")):
     """Extract a release from the git history, and return the command that runs it with the installed dependencies."""
-    if not hasattr(os, "pidfd_open"):
+    if release in RELEASES[: RELEASES.index(V0_8_0)] and not hasattr(os, "pidfd_open"):
         pytest.skip(f"release {release} needs os.pidfd_open, which this Python lacks")
     try:
         subprocess.run(["git", "-C", ROOT, "cat-file", "-e", release], capture_output=True, check=True)

@@ -37,9 +37,9 @@ def nobody():
 def python(nobody):
     """An interpreter that the user can run. The test's own may be in root's home directory."""
     variables = {"PYTHONPATH": os.pathsep.join(map(str, IMPORT_PATH))}
-    for candidate in (sys.executable, shutil.which(f"python3.{sys.version_info.minor}", path=os.defpath)):
+    for candidate in (sys.executable, os.path.realpath(sys.executable)):
         try:
-            subprocess.run([candidate or "", "-c", "import graft.client"], env=variables, check=True, **nobody)
+            subprocess.run([candidate, "-c", "import graft.client"], env=variables, check=True, **nobody)
         except OSError, subprocess.CalledProcessError:
             continue
         return candidate

@@ -89,9 +89,8 @@ def _import_path():
 
 @cache
 def _interpreter():
-    """Return this Python, or the system's of the same version if this one is in a private home directory."""
-    name = f"python{sys.version_info.major}.{sys.version_info.minor}"
-    for program in filter(None, [sys.executable, shutil.which(name, path=os.defpath)]):
+    """Return this Python, by its real path if a link to it leads through a private home directory."""
+    for program in (sys.executable, os.path.realpath(sys.executable)):
         with suppress(OSError, subprocess.CalledProcessError):
             variables = {"PYTHONPATH": os.pathsep.join(_import_path())}
             command = [program, "-c", "import ctypes, graft, msgspec"]

@@ -39,7 +39,7 @@ namespaces.team.worker_user = "{TEAM}"
 
 def public_python(variables):
     """Return an interpreter that other users can run. That of the tests may be in a private home directory."""
-    for python in (sys.executable, f"/usr/bin/python3.{sys.version_info.minor}"):
+    for python in (sys.executable, os.path.realpath(sys.executable)):
         with suppress(OSError, subprocess.CalledProcessError):
             command = [python, "-c", "import graft, msgspec"]
             subprocess.run(command, user=STEPS, env=variables, cwd="/", capture_output=True, check=True)
