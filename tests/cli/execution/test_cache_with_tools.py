@@ -1,5 +1,6 @@
 """Cached commands that behave as real tools do. `tests/field` has the tools themselves."""
 
+import getpass
 import json
 import os
 import re
@@ -269,7 +270,10 @@ def test_a_removable_disk_counts():
 
 @pytest.mark.slow
 def test_suites_with_temporary_directories_hit_on_their_second_run(chain, write, monkeypatch, tmp_path_factory):
-    monkeypatch.setenv("TMPDIR", str(tmp_path_factory.mktemp("temporary")))
+    temporary = tmp_path_factory.mktemp("temporary")
+    monkeypatch.setenv("TMPDIR", str(temporary))
+    # A directory is not temporary if a variable has its name, and TMPDIR may itself be below a `pytest-1`.
+    (temporary / f"pytest-of-{getpass.getuser()}/pytest-7000000").mkdir(parents=True)
     monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
     for name in "ab":
         write(f"{name}/test_{name}.py", "def test(tmp_path): (tmp_path / 'x').write_text('')")
