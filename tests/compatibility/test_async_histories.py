@@ -17,7 +17,7 @@ from tests.compatibility.async_histories import (
     installed_versions,
     unpack,
 )
-from tests.compatibility.releases import V0_3_0, claim_directory, releases_since
+from tests.compatibility.releases import RELEASES, V0_3_0, V0_9_0, claim_directory, releases_since
 from tests.support.matrices import release_except
 
 pytestmark = [
@@ -28,16 +28,17 @@ pytestmark = [
 
 @pytest.fixture
 def changed_libraries(release):
-    """Unpack the runs, and yield Python and the libraries if their version differs from the recorded one."""
+    """Unpack the runs, and yield the libraries whose version differs from the recorded one."""
     with claim_directory(DIRECTORY):
         recorded = unpack(release)
         installed = installed_versions()
-        yield {name for name in ("python", *LIBRARIES) if installed[name] != recorded[name]}
+        yield {library for library in LIBRARIES if installed[library] != recorded[library]}
 
 
 def test_local_runs_finish_with_their_pinned_code(release, changed_libraries):
     expected = {name: outcome for name, outcome in EXPECTED[release].items() if name not in changed_libraries}
-    if "python" in changed_libraries:  # The recorded digests cover the `repr` of an OrderedDict, which 3.12 changed.
+    # These releases recorded digests on Python 3.11, where an OrderedDict had another `repr`.
+    if RELEASES.index(release) <= RELEASES.index(V0_9_0):
         expected["standard"] = {"result": ["collections passed on", "collections built"]}
     assert drive(None, "finish", expected) == expected
 

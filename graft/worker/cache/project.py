@@ -92,7 +92,7 @@ class Snapshot:
         return {name: file.digest for name, file in self.files.items()}
 
     def has_changed_during(self, name: bytes, periods: list[range]) -> bool:
-        """The periods must be sorted, and must not overlap."""
+        """Return whether a file last changed in one of the `periods`, which are sorted and do not overlap."""
         while name not in self.files and name != b"./":  # A removal changes the directory.
             name = (os.path.dirname(name.rstrip(b"/")) or b".") + b"/"
         if (file := self.files.get(name)) is None:
