@@ -16,10 +16,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
+from attrs import evolve
+
 from graft.worker.cache.file_references import FileReference
 from graft.worker.files.write_ledger import REMOVED, LedgerEntry, WriteLedger
 from graft.worker.workspace import Workspace
 
+INCIDENTAL: Final = (".log", ".lock")  # They differ between runs that have the same results.
 _JOURNAL: Final = "results"
 
 
@@ -39,6 +42,7 @@ def append_results(workspace: Workspace, declared: str, results: Mapping[str, Le
     files = {os.path.realpath(file): entry for file, entry in results.items()}
     # Unlike msgspec, `json` can escape any file name.
     line = json.dumps([declared and os.path.realpath(declared), files])
+    os.makedirs(workspace.ledger, exist_ok=True)
     with open(locate_results(workspace), "ab", buffering=0) as journal:
         journal.write(f"\n{line}".encode())
 
@@ -55,7 +59,7 @@ class SharedDirectories:
     """The results of other nodes under the directories that a step names.
 
     `named` tells for each directory whether the step probably reads the files in it. It reads the matches of
-    `patterns`, which count here only if another run has added them.
+    `patterns`, which count here only in a declared directory.
 
     Attributes:
         protected: The directories in which a conflict fails the step, and which it therefore locks.
@@ -73,6 +77,7 @@ class SharedDirectories:
         self._workspace = workspace
         self._ledger = ledger
         self._results: dict[str, LedgerEntry] = {}
+        self._named_results: set[str] = set()  # those under the named directories
         self._outputs: set[str] = set()  # the named parts of declared directories
         self.protected: set[str] = set()
         directories = {os.path.join(os.path.realpath(path), ""): is_read for path, is_read in named.items()}
@@ -81,7 +86,8 @@ class SharedDirectories:
             if declared and any(entry.writer != ledger.writer for entry in files.values()):
                 self._declared.add(os.path.join(declared, ""))
             results = {file: entry for file, entry in files.items() if file.startswith(prefixes)}
-            self._results |= results
+            self._results |= files
+            self._named_results.update(results)
             if declared and any(entry.writer != ledger.writer for entry in results.values()):
                 inside = [path for path in directories if path.startswith(os.path.join(declared, ""))]
                 self._outputs.update(inside)
@@ -97,24 +103,40 @@ class SharedDirectories:
 
     def _conflicts(self) -> Iterator[Conflict]:
         protected = tuple(self.protected)
-        for file, ours in self._results.items():
-            if ours.writer == self._ledger.writer:
-                continue
-            try:
-                if os.stat(file).st_ctime_ns != ours.ctime_ns and self._ledger.is_overwritten(file, ours):
-                    yield Conflict(file, "overwritten", file.startswith(protected))
-            except OSError:
-                last_write = self._ledger.get(file)
-                if last_write is not None and last_write.writer == REMOVED and last_write.run != ours.run:
-                    yield Conflict(file, "removed", file.startswith(protected))
+        for file in self._named_results:
+            if event := self._find_change(file):
+                yield Conflict(file, event, file.startswith(protected))
         for directory in self._outputs:
             is_fatal = self._workspace.stops_if_missing and directory in self.protected
             for file in filter(self._is_added, FileReference(Path(directory), "input").files()):
                 yield Conflict(file, "added", is_fatal)
         for pattern in self._patterns if self._declared else ():
-            for file in map(os.path.realpath, pattern.files()):
-                if file.startswith(tuple(self._declared)) and self._is_added(file):
-                    yield Conflict(file, "added", self._workspace.stops_if_missing)
+            yield from self._conflicts_in(evolve(pattern, path=Path(os.path.realpath(pattern.path))))
+
+    def _conflicts_in(self, pattern: FileReference) -> Iterator[Conflict]:
+        declared = tuple(self._declared)
+        parent = os.path.join(pattern.path, "")
+        for file in self._results:
+            event = file.startswith(parent) and file.startswith(declared) and self._find_change(file)
+            if event and pattern.covers(file):
+                yield Conflict(file, event, self._workspace.stops_if_missing)
+        for file in map(os.path.realpath, pattern.files()):
+            if file.startswith(declared) and self._is_added(file):
+                yield Conflict(file, "added", self._workspace.stops_if_missing)
+
+    def _find_change(self, file: str) -> Literal["overwritten", "removed"] | None:
+        """Return what another run has done to the result of another node."""
+        ours = self._results[file]
+        if ours.writer == self._ledger.writer or file.endswith(INCIDENTAL):
+            return None
+        try:
+            if os.stat(file).st_ctime_ns != ours.ctime_ns and self._ledger.is_overwritten(file, ours):
+                return "overwritten"
+        except OSError:
+            last_write = self._ledger.get(file)
+            if last_write is not None and last_write.writer == REMOVED and last_write.run != ours.run:
+                return "removed"
+        return None
 
     def _is_added(self, file: str) -> bool:
         """Return whether another run has put a file there since this one started."""

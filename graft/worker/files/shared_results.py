@@ -25,7 +25,13 @@ from graft.worker.cache.file_references import FileReference, may_be_path, norma
 from graft.worker.failures import StepDeferred, StepFailure
 from graft.worker.files.access import AbandonFlag, in_thread, is_os_safe
 from graft.worker.files.file_systems import FileSystems
-from graft.worker.files.shared_directories import Conflict, SharedDirectories, append_results, locate_results
+from graft.worker.files.shared_directories import (
+    INCIDENTAL,
+    Conflict,
+    SharedDirectories,
+    append_results,
+    locate_results,
+)
 from graft.worker.files.write_ledger import LedgerEntry, WriteLedger, hash_file
 
 if TYPE_CHECKING:
@@ -34,7 +40,7 @@ if TYPE_CHECKING:
 MAX_HASHED_BYTES: Final = 64 * 1024**2  # a larger returned file counts as changed whenever another run writes it
 MAX_VALUES: Final = 20_000  # searched for file names in one result or argument table
 MAX_RETURNED_FILES: Final = 1000  # searched in a directory that a function returns
-SHARED_BY_DESIGN: Final = (".db", ".sqlite", ".sqlite3", ".duckdb", ".log", ".lock")
+SHARED_BY_DESIGN: Final = (".db", ".sqlite", ".sqlite3", ".duckdb", *INCIDENTAL)
 HINT: Final = (
     "concurrent runs share this directory: write the file to `ctx.scratch` or $GRAFT_SCRATCH, or pass the stored file "
     '(the result of `ctx.keep` or `output = "file"`) instead of its name'
@@ -66,9 +72,12 @@ class SharedResults:
         entries: dict[str, LedgerEntry] = {}
 
         def add(file: str, digest: str | None) -> None:
-            if digest is not None and not file.endswith(SHARED_BY_DESIGN):
+            # Only a declared directory lists shared files, which would otherwise look like another run's additions.
+            is_shared = file.endswith(SHARED_BY_DESIGN)
+            if digest is not None and (declared or not is_shared):
                 entries[file] = self._ledger.entry(os.stat(file).st_ctime_ns, digest)
-                self._ledger.put(file, entries[file], is_result=True)
+                if not is_shared:
+                    self._ledger.put(file, entries[file], is_result=True)
 
         def add_files() -> list[str]:
             for file, digest in stored.items():
@@ -179,7 +188,7 @@ class SharedResults:
         name = conflict.file.removeprefix(f"{base}/").removeprefix(f"{os.path.realpath(base)}/")  # noqa: ASYNC240
         if conflict.is_fatal and conflict.event == "added":
             title = f"another run has added {name} to a directory that this step reads"
-            raise StepDeferred(MISSING_FILES, title, f"remove that file and retry the step; {HINT}")
+            raise StepDeferred(MISSING_FILES, title, f"once that run is over, remove the file and retry; {HINT}")
         if conflict.is_fatal:
             raise StepFailure("expression", f"another run has {conflict.event} {name}, which this step reads", HINT)
         return f"another run has {conflict.event} {name}, which this step may read".encode(errors="replace").decode()

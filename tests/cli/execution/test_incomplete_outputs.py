@@ -43,3 +43,44 @@ def test_a_file_that_another_run_has_added_parks_the_reader(graft, write, comman
     assert "another run has added out/b" in " ".join(result.err.split())
     Path("out/b").unlink()
     assert graft("retry", "a").code == 0
+
+
+@pytest.mark.parametrize("command", ["cat out/*", "cat out/*a", "grep -rh . out"])
+def test_a_file_that_another_run_has_rebuilt_is_no_conflict(graft, write, command):
+    write("flow.toml", (SHARED % command).replace("mkdir -p out", "rm -rf out; mkdir out"))
+    for run_id in "ab":
+        assert graft("run", "flow.toml", "--id", run_id, "--name", "a").code == 3
+    result = graft("signal", "a", "go")
+    assert result.code == 0, result.err
+    assert "another run" not in result.err
+
+
+@pytest.mark.parametrize(("pattern", "code"), [("out/*", 1), ("out/*.txt", 0)])
+def test_a_pattern_does_not_lose_a_match_that_another_run_has_removed(graft, write, pattern, code):
+    flow = (SHARED % f"cat {pattern}").replace("mkdir -p out", "rm -rf out; mkdir out; echo 2 > out/both.txt")
+    write("flow.toml", flow)
+    assert graft("run", "flow.toml", "--id", "a", "--name", "only").code == 3
+    assert graft("run", "flow.toml", "--id", "b", "--name", "../elsewhere").code == 3
+    result = graft("signal", "a", "go")
+    assert result.code == code, result.err
+    assert ("another run has removed out/only" in result.err) == bool(code)
+
+
+@pytest.mark.parametrize("command", ["cat out/*", "tar cf all.tar out"])
+@pytest.mark.parametrize(("file", "second", "code"), [("x.db", "a", 0), ("x.db", "b", 1), ("x.log", "b", 0)])
+def test_a_rebuilt_database_or_log_is_not_an_added_file(graft, write, command, file, second, code):
+    write("flow.toml", (SHARED % command).replace('echo 1 > "out/$NAME"', f"echo $NAME > out/{file}"))
+    assert graft("run", "flow.toml", "--id", "first", "--name", "a").code == 3
+    assert graft("run", "flow.toml", "--id", "second", "--name", second).code == 3
+    result = graft("signal", "first", "go")
+    assert result.code == code, result.err
+    assert ("another run has overwritten out/x.db" in result.err) == bool(code)
+
+
+def test_a_cleanup_needs_no_file_that_another_run_has_removed(graft, write):
+    write("flow.toml", (SHARED % "rm -f out/*").replace("mkdir -p out", "rm -rf out; mkdir out"))
+    for name in "ab":
+        assert graft("run", "flow.toml", "--id", name, "--name", name).code == 3
+    assert graft("signal", "b", "go").code == 0
+    result = graft("signal", "a", "go")
+    assert result.code == 0, result.err
