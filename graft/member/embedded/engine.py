@@ -17,7 +17,7 @@ from graft.dispatch.apps.workers import AppWorkers
 from graft.dispatch.jobs.settings import JobSettings
 from graft.dispatch.pipeline import open_pipeline
 from graft.dispatch.run_environments import RunEnvironments
-from graft.engine.commands import CLUSTER_VERSION
+from graft.engine.commands import CLUSTER_VERSION, DrainMember
 from graft.engine.driver.environment import Capacity, MemberEnvironment, machine_capacity
 from graft.engine.driver.host import Host
 from graft.engine.driver.leader_tasks import run_forever
@@ -25,7 +25,7 @@ from graft.engine.driver.observer import MemberObserver
 from graft.engine.records import Run
 from graft.engine.registries.deployments import app_of
 from graft.engine.registries.triggers import names_of
-from graft.errors import StorageError, UsageError
+from graft.errors import GraftError, StorageError, UsageError
 from graft.ids import LOCAL_MEMBER
 from graft.interfaces import Store
 from graft.observability.audit import (
@@ -116,6 +116,23 @@ class Embedded(Runs):
         """Return the ids of the active hooks, except those that are backing off for longer than `within_seconds`."""
         live = [run for run in self.host.engine.state.live_runs() if run.caller and self._is_active(run)]
         return [run.id for run in live if self._seconds_until_retry(run) <= within_seconds]
+
+    async def try_drain(self, is_busy: Callable[[], object]) -> bool:
+        """Accept no more steps, and return True, unless the engine `is_busy` by the time that this takes effect.
+
+        Other processes can start runs until the socket closes. Their steps then stay queued for the next owner, instead
+        of being cut off here.
+        """
+        await self._set_draining(True)
+        if is_busy():
+            await self._set_draining(False)
+            return False
+        return True
+
+    async def _set_draining(self, is_draining: bool) -> None:
+        host = self.host
+        with suppress(GraftError):  # A full store accepts no new runs either.
+            await host.propose(DrainMember(host.member, is_draining, host.incarnation, **host.stamp()))
 
     def _seconds_until_retry(self, run: Run) -> float:
         """Return the time until the run's next retry, or 0 if a step is not backing off."""

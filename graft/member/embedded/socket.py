@@ -85,6 +85,7 @@ async def _serve(
     engine: Embedded, data: Path, sock: socket.socket, calls: SocketCalls, on_failure: Callable[[str], None]
 ) -> None:
     await trio.lowlevel.wait_readable(sock)
+    calls.total += 1  # The owner must not exit as if it were alone while the first call waits for the import.
     try:
         serve = await trio.to_thread.run_sync(_import_server)
         await serve(engine, data, sock, calls)

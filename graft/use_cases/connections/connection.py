@@ -354,7 +354,7 @@ async def _wait_until_idle(
         await _wait_for_hooks(engine, interrupts, notify, HOOK_CONTINUES)
         if interrupts.count > before or not calls.total:
             return
-        if not _other_runs(engine, service.departure):  # more runs may have arrived
+        if await engine.try_drain(partial(_other_runs, engine, service.departure)):  # more runs may have arrived
             return
 
 

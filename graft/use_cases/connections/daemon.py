@@ -77,7 +77,7 @@ async def _serve(data: Path, lock: int, interrupts: Interrupts, command: str) ->
 
 async def _wait_until_unused(data: Path, engine: Embedded, calls: SocketCalls) -> None:
     idle_since = time.monotonic()
-    while time.monotonic() - idle_since < IDLE_SECONDS:
+    while time.monotonic() - idle_since < IDLE_SECONDS or not await engine.try_drain(engine.active_runs):
         has_workers = bool(engine.apps.describe())
         if has_workers and _is_obsolete(data):
             return

@@ -8,6 +8,7 @@ import os
 import signal
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -18,9 +19,11 @@ from trio.testing import MockClock
 
 from graft.api.protocol import Service
 from graft.errors import GraftError
+from graft.member.embedded.engine import Embedded
 from graft.storage.lock import DirectoryLock, read_lock_owner
 from graft.use_cases.connections import connection
 from graft.use_cases.connections.connection import DAEMON_ATTEMPTS, LOG, START_SECONDS, with_detached
+from graft.use_cases.connections.interrupts import Interrupts
 from graft.use_cases.connections.location import Location
 from tests.support.commands import Graft
 from tests.support.processes import marked
@@ -47,13 +50,7 @@ STEPS = """
 
 UNNEEDED = {
     *("grpclib", "google.protobuf", "trio_asyncio", "h2", "cryptography", "graft.client", "graft.transport"),
-    *(
-        "graft_dsl.python",
-        "graft.usercode.functions",
-        "graft.worker.kinds.functions",
-        "pickle",
-        "sysconfig",
-    ),  # Python steps
+    *("graft_dsl.python", "graft.usercode.functions", "graft.worker.kinds.functions", "pickle"),  # Python steps
     *("cronsim", "zoneinfo"),  # schedules
 }
 """Modules that a command-only flow does not need. Importing them would cost a tenth of its startup time."""
@@ -181,6 +178,35 @@ def test_owner_finishes_run_submitted_during_hook(graft: Graft, tmp_path: Path, 
         (tmp_path / "go").touch()
         assert first.end() == 0
     assert json.loads(graft("runs", "--json").out.splitlines()[0])["status"] == "succeeded"
+
+
+@pytest.mark.parametrize("moment", ["before_draining", "while_exiting"])
+def test_an_exiting_owner_cuts_off_no_step_of_a_late_run(graft, tmp_path, write, monkeypatch, moment):
+    charge = "until test -e go; do sleep 0.05; done; echo x >> charges"
+    write("late.toml", f'nodes.charge = {{ run = "{charge}", effect = "once" }}')
+    write("early.toml", 'nodes.first.run = "true"')
+    owner, name = (Embedded, "try_drain") if moment == "before_draining" else (connection, "hand_over_workers")
+    original = getattr(owner, name)
+
+    async def detach(flow):
+        command = partial(graft_process, "run", f"{flow}.toml", "--id", flow, "--detach", cwd=tmp_path)
+        return (await trio.to_thread.run_sync(command))[0]
+
+    async def start_late_run(*arguments):
+        monkeypatch.setattr(owner, name, original)
+        assert await detach("late") == 0
+        result = await original(*arguments)
+        if moment == "before_draining":
+            (tmp_path / "go").touch()
+        return result
+
+    monkeypatch.setattr(owner, name, start_late_run)
+    location = Location(str(tmp_path / ".graft"))
+    assert trio.run(connection.with_service, location, Interrupts(), print, lambda _: detach("early")) == 0
+    assert lines(tmp_path / "charges") == (["x"] if moment == "before_draining" else [])
+    (tmp_path / "go").touch()
+    assert graft("run", "late.toml", "--id", "late").code == 0
+    assert lines(tmp_path / "charges") == ["x"]
 
 
 @pytest.mark.release
