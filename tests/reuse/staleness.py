@@ -18,8 +18,8 @@ class Staleness:
         self._files = files
         self._results = dict(run.results)
         self._reused = set(run.reused)
-        # A held run has passed its gate by now. That is an ordinary command, which follows all steps but the last.
-        self._has_passed_gate = flow.theme == "overlap" and run.steps.get("gate", {}).get("status") == "succeeded"
+        # The gate follows all steps but the last. Whether it is a command or an approval, it is not repeated unasked.
+        self._has_passed_gate = run.steps.get("gate", {}).get("status") == "succeeded"
         self._is_unfinished = run.status == "interrupted"
         removed = {file for result in run.results.values() for file, text in result.left.items() if text is None}
         # A retry discards the record of the `finally` step, so Graft may warn until that step has run again.
