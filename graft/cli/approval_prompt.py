@@ -97,8 +97,7 @@ class _Prompt:
                         question.cancel()
 
     async def _dialogue(self) -> bool:
-        from graft.use_cases.analysis.overwrites import check_approval
-        from graft.use_cases.analysis.stale_steps import retry_warnings, stale_in_answer
+        from graft.use_cases.analysis.stale_steps import check_approval, retry_warnings, stale_in_answer
 
         item = self._item
         for text in retry_warnings(await stale_in_answer(self._engine, item.run_id), item.run_id):

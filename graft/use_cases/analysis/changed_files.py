@@ -24,7 +24,6 @@ from pathlib import Path
 from time import time_ns
 from typing import Final
 
-import trio
 from attrs import evolve
 
 from graft.api.bundles import is_directory_base
@@ -34,7 +33,8 @@ from graft.plan import Node
 from graft.statuses import FINAL
 from graft.use_cases.analysis.changes import FileChange
 from graft.use_cases.analysis.outline import plan_path, walk_nodes
-from graft.use_cases.analysis.run_records import Record, RunRecords, step_directories, step_directory
+from graft.use_cases.analysis.overwrites import find_overwrites
+from graft.use_cases.analysis.run_records import Record, RunRecords, off_loop, step_directories, step_directory
 from graft.use_cases.analysis.unrecorded_files import CLOCK_TICK_MS, changed_by_time, literal_inputs, named_references
 from graft.worker.cache.dependencies import changed_observations
 from graft.worker.cache.digests import DIGESTS, fresh_digests
@@ -67,13 +67,15 @@ async def changed_files(source: RunReader, records: RunRecords, base: Path, reru
     """Return a change for each stale step of a run, except those that rerun. `base` is the flow's directory now."""
     recorded = {path for path, record in records.footprints if decode_footprint(record.footprint) is not None}
     with fresh_digests():
-        changes = await _off_loop(_Comparison(records, base, reruns).changes)
+        changes = await off_loop(_Comparison(records, base, reruns).changes)
+        # Timestamps may point to the run itself, but the footprint of another run is proof.
+        if doubtful := {change.step for change in changes if change.is_inconclusive and change.verb == "writes"}:
+            foreign = {(found.step, found.file) for found in await find_overwrites(source, records, doubtful)}
+            changes = [
+                evolve(change, is_inconclusive=False) if (change.step, change.file) in foreign else change
+                for change in changes
+            ]
         return changes + await changed_by_time(source, records.run, base, lambda path: path in recorded or reruns(path))
-
-
-async def _off_loop[T](work: Callable[[], T]) -> T:
-    """Run blocking work in a thread, unless the caller reads a data directory without an event loop."""
-    return await trio.to_thread.run_sync(work, abandon_on_cancel=True) if trio.lowlevel.in_trio_run() else work()
 
 
 class _Comparison:

@@ -6,13 +6,14 @@ their ancestors. It can therefore be checked, retried and reused in turn, even a
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import attrs
 import msgspec
+import trio
 from attrs import frozen
 
 from graft.api.inspection import FootprintQuery, StepFootprint
@@ -184,3 +185,8 @@ def _without_defaults(value: Any) -> Any:
         fields = ((field, getattr(value, field.name)) for field in attrs.fields(type(value)) if field.eq)
         return {field.name: _without_defaults(part) for field, part in fields if part != field.default}
     return list(map(_without_defaults, value)) if isinstance(value, (list, tuple)) else value
+
+
+async def off_loop[T](work: Callable[[], T]) -> T:
+    """Run blocking work in a thread, unless the caller reads a data directory without an event loop."""
+    return await trio.to_thread.run_sync(work, abandon_on_cancel=True) if trio.lowlevel.in_trio_run() else work()

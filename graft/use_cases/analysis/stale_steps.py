@@ -28,7 +28,7 @@ from graft.api.bundles import split_base
 from graft.api.inspection import RetryEffect, RetryQuery
 from graft.api.json_records import walk_steps
 from graft.api.protocol import RunReader
-from graft.api.repairs import StaleCheck, has_local_files, may_be_stale
+from graft.api.repairs import STALE_VARIABLE, OnStale, StaleCheck, has_local_files, may_be_stale
 from graft.api.runs import RunView
 from graft.errors import Denied, ErrorCode, RunConflict, UnknownRun
 from graft.formatting import MAX_LISTED, counted
@@ -40,6 +40,7 @@ from graft.statuses import FINAL, NOT_SELECTED, REUSED
 from graft.use_cases.analysis.changed_files import changed_files
 from graft.use_cases.analysis.changes import FileChange
 from graft.use_cases.analysis.outline import has_async_flow, plan_path, run_nodes, walk_nodes
+from graft.use_cases.analysis.overwrites import find_overwrites
 from graft.use_cases.analysis.retry_preview import read_for_retry, read_plan, read_retry_effect
 from graft.use_cases.analysis.reused_types import check_reused_types
 from graft.use_cases.analysis.run_records import RunRecords, read_records
@@ -139,6 +140,21 @@ async def stale_in_answer(source: RunReader, run_id: str) -> Sequence[FileChange
         return (await stale_in_resume(source, run_id, StaleCheck("keep", lambda run_id: ()))).kept
     except Denied, UnknownRun:  # The caller may only be allowed to answer, or the answer starts the run.
         return ()
+
+
+async def check_approval(source: RunReader, run_id: str, policy: OnStale | None, flags: str = "") -> None:
+    """Raise RunConflict if an approval would pass on a file that another run has put in place of the reviewed one."""
+    if policy == "keep" or not (changes := await stale_in_answer(source, run_id)):
+        return
+    records = await read_records(source, await source.get(run_id, summarize=True))
+    if overwrites := await find_overwrites(source, records, {change.step for change in changes}):
+        found = overwrites[0]
+        raise RunConflict(
+            f"the approval was not sent: run {found.run_id} has overwritten {found.file}, which {found.step} wrote",
+            hint=f"to recompute the step, run `graft cancel {run_id}{flags}` and then "
+            f"`graft retry {run_id} --from {quote(found.step)}{flags}`; {STALE_VARIABLE}=keep accepts the file",
+            code=ErrorCode.STALE_STEPS,
+        )
 
 
 async def stale_in_upgrade(

@@ -82,6 +82,6 @@ async def check_outputs(service: Service, run_id: str, policy: OnStale | None) -
     with suppress(Denied, UnknownRun):  # The caller may only be allowed to answer.
         run = await service.get(await run_id_of(service, run_id), brief=True)
         if has_local_files(run):
-            from graft.use_cases.analysis.overwrites import check_approval
+            from graft.use_cases.analysis.stale_steps import check_approval
 
             await check_approval(service, run.run_id, policy)

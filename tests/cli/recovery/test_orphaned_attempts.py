@@ -6,6 +6,7 @@ import signal
 import pytest
 
 from graft.platform import LINUX
+from graft.use_cases.analysis import changed_files
 from tests.support.freezing import frozen_tree
 from tests.support.terminals import Program, graft_process
 from tests.support.waiting import until_sync
@@ -43,3 +44,19 @@ def test_a_process_that_left_the_group_is_killed_before_the_check(tmp_path):
     (tmp_path / "flow.toml").write_text(FLOW.format(first_attempt=script))
     code, _, errors = graft_process("run", "flow.toml", cwd=tmp_path)
     assert (code, (tmp_path / "ledger").read_text()) == (0, "paid\n"), errors
+
+
+def test_a_killed_attempt_does_not_excuse_the_writes_of_another_run(graft, tmp_path, monkeypatch):
+    (tmp_path / "flow.toml").write_text("""
+        params.name.type = "string"
+        nodes.write = { run = 'echo $NAME > out.txt', env.NAME = "${ params.name }" }
+        nodes.read = { needs = ["write"], run = "test -e begun || { touch begun; sleep 100; }; cat out.txt" }
+    """)
+    with Program("run", "flow.toml", "--id", "first", "--name", "a", cwd=tmp_path) as program:
+        until_sync((tmp_path / "begun").exists)
+        program.send(signal.SIGKILL)
+    assert graft_process("run", "flow.toml", "--name", "b", cwd=tmp_path)[0] == 0
+    monkeypatch.setattr(changed_files, "LAST_ALIVE_MARGIN_MS", 3_600_000)
+    result = graft("resume", "first")
+    assert result.code == 2, result.err
+    assert "out.txt, which write writes, has changed" in result.err
