@@ -59,6 +59,7 @@ class SingleMember:
                 "",
                 True,
                 slots=dict(capacity.slots),
+                used={kind: host.engine.state.ledger.used(host.member, kind) for kind, _ in capacity.slots},
                 match=status.last,
                 version=1,
                 heard_seconds=0.0,

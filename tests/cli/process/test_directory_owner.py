@@ -90,6 +90,7 @@ def test_cancel_inspect_and_retry_across_processes(graft: Graft, tmp_path: Path)
     with Program("run", "flow.toml", "--id", "one", cwd=tmp_path) as first:
         first.see("long")
         assert "◌" not in graft("show", "one").out
+        assert "1 of 1024" in graft("status").out
         with Program("events", "one", "-f", cwd=tmp_path) as events:
             code, _, err = graft("cancel", "one")
             assert code == 0
