@@ -29,7 +29,7 @@ from graft.utilities.exception_groups import raise_unwrapped, unwrap_group
 from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.attempt import RunningAttempt
 from graft.worker.cache.digests import trust_digests_of
-from graft.worker.cache.footprint_recorder import FootprintRecorder, has_footprint
+from graft.worker.cache.footprint_recorder import FootprintRecorder, has_footprint, note_undone_files
 from graft.worker.failures import AttemptLost, StepDeferred, StepFailure, StepSkipped, UnstorableResult
 from graft.worker.files.file_clock import file_clock_ns
 from graft.worker.files.step_periods import record_period
@@ -205,6 +205,8 @@ class Worker:
                 outcome = attempt.file_watch.conclude(outcome)
             if since_ns:
                 record_period(attempt.assignment, self._resources.output_locks, since_ns)
+                if assignment.undoes_key:
+                    await note_undone_files(attempt)
             # The attempt's scope has ended, so no cancellation discards the outcome. Its files are still locked.
             # A step that was stopped must settle promptly, so its files are not hashed.
             has_ended = outcome.status in ("succeeded", "failed", "skipped")

@@ -59,6 +59,13 @@ class KnownFiles:
             self._sweep()
             return len(self._gone)
 
+    def take_missing(self) -> list[str]:
+        """Return the files that have gone since any step last checked."""
+        with self._lock:
+            mark = len(self._gone)
+            self._sweep()
+            return self._gone[mark:]
+
     def removed_by(self, step: str, mark: int) -> list[str]:
         """Return the files that went since `mark`, or during an earlier attempt of the step, and are still missing."""
         with self._lock:

@@ -99,6 +99,12 @@ class WriteLedger:
     def put(self, file: str, entry: LedgerEntry, *, is_result: bool = False) -> None:
         write_entry(self._link(file, is_result), entry)
 
+    def note_removal(self, file: str) -> None:
+        """Record that an output went during this attempt, unless a step that ended sooner has accounted for that."""
+        last_write = self.get(file)
+        if last_write is not None and last_write.writer != REMOVED:
+            self.put(file, LedgerEntry(0, self.run, REMOVED))
+
     def is_overwritten(self, file: str, ours: LedgerEntry) -> bool:
         """Return whether another run has changed a file since this one recorded it as a result. Raises OSError."""
         last_write = self.get(file)

@@ -84,3 +84,39 @@ def test_a_cleanup_needs_no_file_that_another_run_has_removed(graft, write):
     assert graft("signal", "b", "go").code == 0
     result = graft("signal", "a", "go")
     assert result.code == 0, result.err
+
+
+TIDY = {
+    "step": '[nodes.tidy]\nneeds = ["read"]\nrun = "%s"',
+    "finally": '[finally.tidy]\nrun = "%s"',
+    "undo": '[nodes.write.undo]\nrun = "%s"',
+}
+
+
+@pytest.mark.parametrize(
+    ("kind", "cleanup", "second"),
+    [
+        ("step", "rm -f out/*", "a"),
+        ("step", "sh tidy.sh", "a"),
+        ("finally", "rm out/*", "b"),
+        ("undo", "rm -f out/*", "a"),
+    ],
+)
+def test_the_cleanup_of_another_run_stops_the_reader(graft, write, kind, cleanup, second):
+    write("tidy.sh", "find . -name a -delete")
+    write("flow.toml", SHARED % "tar cf all.tar out" + TIDY[kind] % cleanup)
+    assert graft("run", "flow.toml", "--id", "first", "--name", "a").code == 3
+    assert graft("run", "flow.toml", "--id", "second", "--name", second).code == 3
+    graft(*(["cancel", "second"] if kind == "undo" else ["signal", "second", "go"]))
+    assert not Path("out/a").exists()
+    result = graft("signal", "first", "go")
+    assert result.code == 1, result.err
+    assert "another run has removed out/a" in result.err
+
+
+def test_a_run_may_read_a_directory_after_its_own_cleanup(graft, write):
+    tail = '\n[nodes.pack]\nneeds = ["tidy"]\nrun = "tar cf rest.tar out"'
+    write("flow.toml", SHARED % "cat out/*" + TIDY["step"] % "rm out/*" + tail)
+    for run_id in ("first", "second"):
+        assert graft("run", "flow.toml", "--id", run_id, "--name", "a").code == 3
+        assert graft("signal", run_id, "go").code == 0
