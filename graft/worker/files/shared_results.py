@@ -188,7 +188,7 @@ class SharedResults:
         name = conflict.file.removeprefix(f"{base}/").removeprefix(f"{os.path.realpath(base)}/")  # noqa: ASYNC240
         if conflict.is_fatal and conflict.event == "added":
             title = f"another run has added {name} to a directory that this step reads"
-            raise StepDeferred(MISSING_FILES, title, f"once that run is over, remove the file and retry; {HINT}")
+            raise StepDeferred(MISSING_FILES, title, f"once that run is over, remove its files and retry; {HINT}")
         if conflict.is_fatal:
             raise StepFailure("expression", f"another run has {conflict.event} {name}, which this step reads", HINT)
         return f"another run has {conflict.event} {name}, which this step may read".encode(errors="replace").decode()
