@@ -83,7 +83,7 @@ async def test_cancellation_and_failure_affect_only_their_step(bench, kind):
 
 
 @pytest.mark.parametrize("place", ["hosted"], indirect=True)
-@pytest.mark.parametrize("kind", ["with_pool", *for_release("with_executor")])
+@pytest.mark.parametrize("kind", ["with_pool", "with_executor"])
 async def test_a_private_pool_is_killed_in_native_code(bench, kind):
     (bench.base / "steps.py").write_text(STEPS)
     pending = start(bench, kind, "native")

@@ -12,9 +12,9 @@ Except in a fork, `os._exit` in a step acts like `sys.exit`, instead of taking d
 We rejected an audit hook: it runs before the process exists, cannot change the environment, cannot be removed, and
 fires for every `open` and `import`.
 
-Processes started by C code are not tracked. Those of multiprocessing's fork server (the default in Python 3.14) end
-with Graft instead of their step. A fork without `exec` has no tag, so the supervisor is given its PID. For the workers
-of process pools, see `graft.worker.pools`.
+Processes started by C code are not tracked. A child of multiprocessing's fork server is, but its own children end with
+Graft instead of the step. A fork without `exec` has no tag, so the supervisor is given its PID. For the workers of
+process pools, see `graft.worker.pools`.
 """
 
 from __future__ import annotations
@@ -41,6 +41,7 @@ from graft.worker.python.current_step import (
     running_step,
     thread_owner,
 )
+from graft.worker.python.import_hooks import when_imported
 from graft.worker.python.process_state import copy_environment
 
 RESOURCE_TRACKERS = (b"multiprocessing.resource_tracker", b"loky.backend.resource_tracker")
@@ -88,6 +89,7 @@ def hook_processes() -> None:
     os.forkpty = _wrap_fork(os.forkpty)
     os._exit = _wrap_exit(os._exit, os.getpid())  # type: ignore[assignment]
     threading.Thread.start = _wrap_thread_start(threading.Thread.start)  # type: ignore[method-assign, assignment]
+    when_imported("multiprocessing.popen_forkserver", _patch_fork_server)
     reset_signals_in_forks()
     os.register_at_fork(before=_before_fork, after_in_parent=_release, after_in_child=_after_fork)
 
@@ -183,6 +185,19 @@ def _wrap_fork(fork: Callable[[], Any]) -> Callable[[], Any]:
         return result
 
     return start
+
+
+def _patch_fork_server(module: Any) -> None:
+    """Record the processes that `multiprocessing` starts by default, which are the children of its server."""
+    initialize = module.Popen.__init__
+
+    def start(popen: Any, process: Any) -> None:
+        step = owning_step()
+        initialize(popen, process)
+        if step is not None:
+            processes_of(step).add(popen.pid)
+
+    module.Popen.__init__ = start
 
 
 def _wrap_exit(real_exit: Callable[[int], NoReturn], process: int) -> Callable[[int], NoReturn]:
