@@ -28,6 +28,8 @@ set_handler(SIGINT, default_int_handler)  # it is ignored if pytest runs as a ba
 UNTOUCHED = """
 import asyncio, builtins, gc, logging, signal, sys, threading, trio, warnings
 
+warnings.filterwarnings("ignore", "'asyncio.get_event_loop_policy' is deprecated")
+
 def state():
     return (
         asyncio.get_event_loop_policy(), asyncio.get_event_loop, asyncio.get_running_loop, asyncio.new_event_loop,

@@ -12,7 +12,11 @@ from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
 def send(method, body=None, key=''):
-    urlopen(Request('https://api.example/items/1', body, {'Idempotency-Key': key}, method=method)).close()
+    try:
+        urlopen(Request('https://api.example/items/1', body, {'Idempotency-Key': key}, method=method)).close()
+    except HTTPError as error:
+        error.close()
+        raise
 """
 STORE = "http = { 'https://api.example' = { model = 'store' } }"
 
