@@ -35,6 +35,8 @@ def reject_linux_calls(event, arguments):
         frame = sys._getframe(1)
         while frame.f_back and frame.f_globals["__name__"].partition(".")[0] in sys.stdlib_module_names:
             frame = frame.f_back
+        if frame.f_globals["__name__"] == "graft.platform.privileges":  # As a script, it cannot import `LINUX`.
+            raise FileNotFoundError(arguments[0])
         assert not frame.f_globals["__name__"].startswith(("graft", "supervisor")), (event, arguments)
 
 
