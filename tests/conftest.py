@@ -10,6 +10,7 @@ import gc
 import logging
 import os
 import signal
+import subprocess
 import sys
 import tempfile
 import warnings
@@ -144,3 +145,13 @@ def public_path():
         path = Path(directory)
         path.chmod(0o755)
         yield path
+
+
+@pytest.fixture
+def public_directory(public_path):
+    """A `public_path` for a test whose steps run as the user `nobody`."""
+    try:
+        subprocess.run([sys.executable, "-c", "import graft"], user="nobody", cwd="/", capture_output=True, check=True)
+    except OSError, subprocess.CalledProcessError:
+        pytest.skip("needs root, and a Python that the user `nobody` can read")
+    return public_path

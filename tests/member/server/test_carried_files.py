@@ -341,11 +341,10 @@ async def test_files_follow_to_a_step_with_other_labels(cluster):
         assert (read_by(view), view.warnings) == ("x", ())
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can run steps as another user")
 @pytest.mark.release
 @pytest.mark.unforked
-async def test_files_belong_to_the_user_of_the_steps(cluster, public_path):
-    async with cluster(public_path, **{"resources.worker_user": "nobody"}) as flows:
+async def test_files_belong_to_the_user_of_the_steps(cluster, public_directory):
+    async with cluster(public_directory, **{"resources.worker_user": "nobody"}) as flows:
         write = 'mkdir out; echo 1 > out/x; echo 2 > "$GRAFT_SCRATCH/x"'
         view = await flows.exchange(write, 'echo 3 >> out/x; stat -c %U out out/x "$GRAFT_SCRATCH/x"; cat out/x')
         assert read_by(view).split() == ["nobody", "nobody", "nobody", "1", "3"]

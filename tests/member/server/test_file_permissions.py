@@ -1,9 +1,5 @@
 """File modes between members, and run directories under `worker_user`."""
 
-import os
-import subprocess
-import sys
-import tempfile
 from pathlib import Path
 
 import pytest
@@ -65,17 +61,6 @@ async def test_a_program_built_on_one_member_runs_on_another(tmp_path):
     assert Path(built_in).is_relative_to(tmp_path / "a")
     assert Path(used_in).is_relative_to(tmp_path / "b")
     assert permissions.startswith("750 ")
-
-
-@pytest.fixture
-def public_directory():
-    try:
-        subprocess.run([sys.executable, "-c", "import graft"], user="nobody", cwd="/", capture_output=True, check=True)
-    except OSError, subprocess.CalledProcessError:
-        pytest.skip("needs root, and a Python that the user `nobody` can read")
-    with tempfile.TemporaryDirectory() as directory:
-        os.chmod(directory, 0o755)
-        yield Path(directory)
 
 
 @pytest.mark.release

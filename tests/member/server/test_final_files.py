@@ -138,8 +138,11 @@ async def test_a_new_run_starts_with_final_files_until_they_are_evicted(cluster)
         assert (read_by(second), second.warnings) == ("1 2", ())
         await wait_for_status(client, 8)
 
-        await release.evict(flows.members["a"].member.host, 1 << 60)
-        await wait_for_status(client, 0)
+        async def evict_all():  # One pass skips a run whose journal is being rewritten.
+            await release.evict(flows.members["a"].member.host, 1 << 60)
+            return not (await client.status()).final_file_bytes
+
+        await until(evict_all)
         assert await client.final_files(first.run_id) == ()
         with pytest.raises(RunConflict, match="evicted to free space: ") as refusal:
             await client.retry(first.run_id, "count")

@@ -25,7 +25,7 @@ from graft.engine.commands import CLUSTER_VERSION, FLOOR_VERSION
 from graft.engine.driver.host import MAX_WAITING_BYTES
 from graft.errors import GraftError, NotReady, Rejected, StorageError, Unreachable, UsageError
 from graft.member.embedded.engine import open_embedded
-from graft.member.server import configuration, process
+from graft.member.server import background, configuration, process
 from graft.member.server import identity as identity_module
 from graft.member.server.identity import ensure_identity, load_identity
 from graft.member.server.process import open_member_process
@@ -251,8 +251,16 @@ async def test_rolled_back_directory_is_rejected_permanently(field: Field, tmp_p
 
 
 @pytest.mark.release
-async def test_graceful_stop_and_restart_update_liveness_immediately(field: Field, tmp_path: Path) -> None:
+async def test_graceful_stop_and_restart_update_liveness_immediately(field, tmp_path, monkeypatch):
     """If a stopped member appeared live until lease expiry, a rolling restart could stop the next too early."""
+    seen_live = set()
+
+    def observe(member, original=background.observe):
+        sample = original(member)
+        seen_live.update((member.id, name) for name, registration in sample.registered.items() if registration.live)
+        return sample
+
+    monkeypatch.setattr(background, "observe", observe)
     with trio.fail_after(90):
         async with field.together("abc") as serving:
             leader: Any = serving["a"].member.host.driver.leader
@@ -260,6 +268,7 @@ async def test_graceful_stop_and_restart_update_liveness_immediately(field: Fiel
             async with field.client(other) as client, AsyncExitStack() as again:
                 assert await double(client, tmp_path, 1) == 2
                 for name in (follower, leader):
+                    await until(lambda name=name: (other, name) in seen_live)  # The log compares samples.
                     await serving[name].stop()
                     field.scopes[name].cancel()
                     members = {member.id: member for member in await client.members()}
