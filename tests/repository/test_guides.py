@@ -69,7 +69,7 @@ def read_releases() -> dict[str, str]:
     """Return the text under each release's heading."""
     changelog, earlier = (ROOT / "CHANGELOG.md").read_text().split("\n## Earlier releases\n")
     earlier = earlier.replace("\n##", "\n#")  # Its headings are one level deeper.
-    changelog = changelog.replace("\n## Unreleased\n\n## ", "\n## ")  # The section is empty just after a release.
+    changelog = re.sub(r"\n## Unreleased\n\n(?=<a id=|## )", "\n", changelog)  # It is empty just after a release.
     sections = [section for text in (changelog, earlier) for section in text.split("\n## ")[1:]]
     releases = dict(section.split("\n\n", 1) for section in sections)
     return releases
