@@ -90,3 +90,8 @@ def cost(amount: float) -> str:
     exponent = int(f"{amount:e}".partition("e")[2])
     whole, _, fraction = f"{amount:.{max(2, 2 - exponent)}f}".partition(".")
     return f"{whole}.{fraction.rstrip('0'):0<2}"
+
+
+def common_prefix(first: str, second: str) -> str:
+    pairs = enumerate(zip(first, second, strict=False))
+    return first[: next((index for index, (one, other) in pairs if one != other), len(second))]

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from graft.formatting import join_names
+from graft.formatting import common_prefix, join_names
 from graft.service.carried_files import journal
 from graft.service.carried_files.journal import Change, Pending, Reader, Writer
 from graft.utilities.missing_paths import Lack
@@ -40,7 +40,7 @@ def describe_hold(changes: Sequence[Change], writer: str) -> str:
 
 def is_other_item(path: str, other: str) -> bool:
     """Return whether two steps are, or are inside, different items of one map."""
-    common = os.path.commonprefix([path, other])  # noqa: RUF071 - these are no file paths
+    common = common_prefix(path, other)
     return path != other and common.count("[") > common.count("]")
 
 

@@ -12,12 +12,12 @@ import re
 from collections import Counter
 from collections.abc import Container, Iterable, Iterator, Sequence
 from itertools import islice
-from os.path import commonprefix, dirname
+from os.path import dirname
 from typing import Final
 
 from attrs import Factory, define, evolve, frozen
 
-from graft.formatting import counted
+from graft.formatting import common_prefix, counted
 from graft.sim.full.snapshots import BYTE, DELETED_FILES, NEW_FILES, Contents, Snapshot
 
 ANY: Final = "<varies>"
@@ -66,7 +66,7 @@ class Difference:
             return f"left {counted(actual, self.name.removesuffix('s'))} instead of {expected}, {example}"
         if self.growth:
             return f"left {counted(actual, self.actual.unit)} instead of {expected} in {self.name}"
-        start = max(0, len(commonprefix([self.extra, self.missing])) - EXCERPT // 2)  # noqa: RUF071 - not paths
+        start = max(0, len(common_prefix(self.extra, self.missing)) - EXCERPT // 2)
         return f"left {excerpt(self.extra, start)} instead of {excerpt(self.missing, start)} in {self.name}"
 
 
