@@ -151,10 +151,10 @@ def tests_lowest(session: nox.Session) -> None:
 
 @nox.session
 def smoke_lowest(session: nox.Session) -> None:
-    """Run the smoke tests on the lowest allowed dependency versions, and load the plug-in in pytest 6."""
+    """Run the smoke tests on the lowest allowed dependency versions, and load the plug-in in pytest 7."""
     session.install("--resolution=lowest-direct", "--upgrade", "-e", ".[test]")
     session.run("pytest", "-n", "2", *SMOKE)
-    session.install("pytest==6.2.5")
+    session.install("pytest==7.3.2")
     session.chdir(session.create_tmp())
     Path("pytest.ini").write_text("[pytest]\n")
     Path("test_unrelated.py").write_text("import sys\ndef test_loaded(): assert 'graft.testing' in sys.modules\n")
