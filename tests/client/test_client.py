@@ -444,11 +444,11 @@ async def test_the_socket_counts_each_start_of_a_stream(
     async with open_socket(engine, data) as driver, Client(f"unix:{data}/socket", patience_seconds=0) as client:
         for _ in range(2):  # the first has to register its plan
             assert [started.error async for started in client.start_many([Start(TINY)])] == [None]
-        assert (driver.total, driver.active) == (3, 0)  # including the check of the version
+        assert (driver.total, driver.active) == (4, 0)  # including the connection and the check of the version
         monkeypatch.setattr(Runs, "submit_start", None)
         with pytest.raises(GraftError):
             await anext(client.start_many([Start(TINY)]))
-        assert (driver.total, driver.active) == (4, 0)
+        assert (driver.total, driver.active) == (5, 0)
 
 
 async def test_a_path_that_is_too_long_for_a_socket(tmp_path: Path) -> None:

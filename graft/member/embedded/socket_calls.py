@@ -10,7 +10,7 @@ from typing import Any
 
 
 class SocketCalls:
-    """The number of `active` calls, and the `total` so far."""
+    """The number of `active` calls, and the `total` so far, in which the first connection counts as one."""
 
     def __init__(self) -> None:
         self.active = 0
