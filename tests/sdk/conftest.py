@@ -35,7 +35,8 @@ def addressed(request, tmp_path, monkeypatch):
     (directory / "addressed_flows.py").write_text(source)
     monkeypatch.chdir(directory)
     monkeypatch.syspath_prepend(directory)
-    monkeypatch.setattr("graft.sdk.apps.declared_apps", ())  # A lookup would read the outboxes of other test files.
+    # A lookup would read the outboxes of the apps that other test files declare.
+    monkeypatch.setattr("graft.sdk.outbox.lookups.outboxes_at", lambda location, flow: [])
     with ExitStack() as stack:
         module = importlib.import_module("addressed_flows")
         stack.callback(sys.modules.pop, "addressed_flows")
