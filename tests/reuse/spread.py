@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
 
+from graft.statuses import FINAL
 from graft_dsl import compile_file
 from tests.reuse.clean_runs import clean_run, comparable, expected_output, read_files, read_plan, state_notes
 from tests.reuse.cluster_sweep import Mismatch, Sweep
@@ -167,6 +168,13 @@ async def _check_run(cluster: Cluster, scenario: Scenario, run_id: str, first_tu
     if killed and scenario.fault == "outage":
         cluster.start(killed)
     await cluster.wait_for_all()
+    if killed and scenario.fault == "outage" and scenario.victim.step.effect == "once":
+        # The step is uncertain until its member is back, and has confirmed that the attempt is over.
+        async def is_over() -> bool:
+            return (await client.summary(run_id)).status in FINAL
+
+        await until(is_over)
+        view = await client.wait(run_id)
     if scenario.fault == "retry":
         _expect("the status before the retry", (view.status, view.file_warnings), ("failed", ()))
         await client.retry(run_id)
