@@ -122,9 +122,13 @@ def test_a_replica_gets_a_warning_and_the_same_directory_none(in_container, tmp_
 
 
 def test_pid_1_obeys_sigterm_before_a_command_handles_it(tmp_path):
+    # The sleeps are short because Python handles a signal that arrives just before one only after it.
     script = (
         "import time, graft.cli.entry as entry, graft.cli as cli\n"
-        "entry.run = lambda argv: print(flush=True) or time.sleep(3600)\n"
+        "def run(argv):\n"
+        "    print(flush=True)\n"
+        "    while True: time.sleep(0.01)\n"
+        "entry.run = run\n"
         "cli.main()"
     )
     command = ["unshare", "-rpf", "--kill-child", sys.executable, "-c", script]

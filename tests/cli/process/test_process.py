@@ -214,7 +214,8 @@ def test_ctrl_c_twice_while_a_step_blocks_the_loop(
             handle = signal.getsignal(signal.SIGINT)
             signal.signal(signal.SIGINT, lambda *args: (handle(*args), open("handled", "w").close()))
             open("blocking", "w").close()
-            time.sleep(300)
+            while True:  # A signal that arrives just before a sleep is handled only after it.
+                time.sleep(0.01)
         """,
     )
     os.mkfifo(tmp_path / "blocking")
@@ -239,7 +240,8 @@ def test_forced_exit_prints_stop_message_once(write: Any, tmp_path: Path) -> Non
                 open("cleaning", "w").close()
                 await trio.sleep_forever()
             finally:
-                time.sleep(60)
+                while True:
+                    time.sleep(0.01)
         """,
     )
     os.mkfifo(tmp_path / "cleaning")

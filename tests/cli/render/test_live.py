@@ -95,7 +95,8 @@ def test_forced_exit_restores_terminal(write: Any, tmp_path: Path) -> None:
             handle = signal.getsignal(signal.SIGINT)
             signal.signal(signal.SIGINT, lambda *args: (handle(*args), open("handled", "w").close()))
             open("blocking", "w").close()
-            time.sleep(300)
+            while True:  # A signal that arrives just before a sleep is handled only after it.
+                time.sleep(0.01)
         """,
     )
     os.mkfifo(tmp_path / "blocking")
