@@ -120,11 +120,11 @@ class Embedded(Runs):
     async def try_drain(self, is_busy: Callable[[], object]) -> bool:
         """Accept no more steps, and return True, unless the engine `is_busy` by the time that this takes effect.
 
-        Other processes can start runs until the socket closes. Their steps then stay queued for the next owner, instead
-        of being cut off here.
+        Until the socket closes, it accepts only runs that need no caller's environment. Their steps stay queued for the
+        next owner, instead of being cut off here.
         """
         await self._set_draining(True)
-        if is_busy():
+        if is_busy() or (self.environments is not None and not self.environments.try_close()):
             await self._set_draining(False)
             return False
         return True

@@ -8,6 +8,7 @@ import os
 import signal
 import subprocess
 import sys
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -18,9 +19,11 @@ from attrs import asdict
 from trio.testing import MockClock
 
 from graft.api.protocol import Service
+from graft.dispatch.run_environments import RunEnvironments
 from graft.errors import GraftError
 from graft.member.embedded.engine import Embedded
-from graft.storage.lock import DirectoryLock, read_lock_owner
+from graft.platform.processes import start_time
+from graft.storage.lock import LOCK, DirectoryLock, read_lock_owner
 from graft.use_cases.connections import connection
 from graft.use_cases.connections.connection import DAEMON_ATTEMPTS, LOG, START_SECONDS, with_detached
 from graft.use_cases.connections.interrupts import Interrupts
@@ -28,7 +31,7 @@ from graft.use_cases.connections.location import Location
 from tests.support.commands import Graft
 from tests.support.processes import marked
 from tests.support.terminals import Program, graft_process
-from tests.support.waiting import until_sync
+from tests.support.waiting import until, until_sync
 
 STEPS = """
     graft = 1
@@ -182,32 +185,37 @@ def test_owner_finishes_run_submitted_during_hook(graft: Graft, tmp_path: Path, 
 
 
 @pytest.mark.parametrize("moment", ["before_draining", "while_exiting"])
-def test_an_exiting_owner_cuts_off_no_step_of_a_late_run(graft, tmp_path, write, monkeypatch, moment):
-    charge = "until test -e go; do sleep 0.05; done; echo x >> charges"
-    write("late.toml", f'nodes.charge = {{ run = "{charge}", effect = "once" }}')
+def test_a_run_that_reaches_an_exiting_owner_runs_once(graft, tmp_path, write, monkeypatch, moment):
+    write("late.toml", 'nodes.charge = { run = "echo x >> charges", effect = "once" }')
     write("early.toml", 'nodes.first.run = "true"')
     owner, name = (Embedded, "try_drain") if moment == "before_draining" else (connection, "hand_over_workers")
-    original = getattr(owner, name)
-
-    async def detach(flow):
-        command = partial(graft_process, "run", f"{flow}.toml", "--id", flow, "--detach", cwd=tmp_path)
-        return (await trio.to_thread.run_sync(command))[0]
+    original, request = getattr(owner, name), RunEnvironments.request
+    late = []
 
     async def start_late_run(*arguments):
         monkeypatch.setattr(owner, name, original)
-        assert await detach("late") == 0
-        result = await original(*arguments)
-        if moment == "before_draining":
-            (tmp_path / "go").touch()
-        return result
+        requests = []
+        monkeypatch.setattr(RunEnvironments, "request", lambda *args: requests.append(args) or request(*args))
+        late.append(programs.enter_context(Program("run", "late.toml", "--id", "late", "--detach", cwd=tmp_path)))
+        await until(lambda: len(requests) > 1 or not start_time(late[0].pid))  # refused, or accepted
+        return await original(*arguments)
+
+    async def detach_early_run(service):
+        return (await trio.to_thread.run_sync(partial(graft_process, "run", "early.toml", "--detach", cwd=tmp_path)))[0]
+
+    def status():
+        return json.loads(graft("show", "late", "--json").out.splitlines()[0])["status"]
 
     monkeypatch.setattr(owner, name, start_late_run)
     location = Location(str(tmp_path / ".graft"))
-    assert trio.run(connection.with_service, location, Interrupts(), print, lambda _: detach("early")) == 0
-    assert lines(tmp_path / "charges") == (["x"] if moment == "before_draining" else [])
-    (tmp_path / "go").touch()
-    assert graft("run", "late.toml", "--id", "late").code == 0
-    assert lines(tmp_path / "charges") == ["x"]
+    with ExitStack() as programs:
+        assert trio.run(connection.with_service, location, Interrupts(), print, detach_early_run) == 0
+        assert late[0].end() == 0
+    until_sync(lambda: status() not in ("queued", "running"))
+    assert (status(), lines(tmp_path / "charges")) == ("succeeded", ["x"])
+    if (daemon := read_lock_owner(tmp_path / ".graft" / LOCK)).closed_at is None:
+        os.kill(daemon.pid, signal.SIGTERM)
+        until_sync(lambda: not daemon.is_alive())
 
 
 @pytest.mark.release
