@@ -88,10 +88,15 @@ def apply_observation(flow: Flow, run: Run, observation: Observation) -> set[Tas
             run.undone.add(task)
     run.steps = observation.steps
     run.status = {0: "succeeded", WAITING: "waiting", -9: "interrupted"}.get(observation.exit_code, "failed")
-    is_parked = any((row["reason"] or "").startswith(GAVE_UP) for row in run.steps.values())
-    if is_parked or observation.exit_code == UNCERTAIN:
+    if parked := parked_steps(observation):
+        run.status = "parked"
+    if parked - {task.path for task in flow.tasks} or observation.exit_code == UNCERTAIN:
         run.status = "blocked"  # No command of a history continues such a run.
     return finished
+
+
+def parked_steps(observation: Observation) -> set[str]:
+    return {path for path, row in observation.steps.items() if (row["reason"] or "").startswith(GAVE_UP)}
 
 
 def _has_outcome(row: dict | None) -> bool:

@@ -106,9 +106,9 @@ class Oracle:
         if command.verb == "run":
             return True
         statuses = {
-            "retry": ("failed", "succeeded") if command.node else ("failed",),
+            "retry": ("failed", "succeeded") if command.node else ("failed", "parked"),
             "resume": ("interrupted",),
-            "upgrade": ("failed", "succeeded", "interrupted"),
+            "upgrade": ("failed", "succeeded", "interrupted", "parked"),
             "approve": ("waiting",),
             "release": ("waiting",),
         }
@@ -204,6 +204,10 @@ class Oracle:
                 is_intact = all(observation.files_before.get(file) == text for file, text in result.left.items())
                 if uses_cache and is_intact and result.lineage in self._cache[task]:
                     raise Violation("needless rerun", f"{task.path} missed the cache")
+                # A step that only needs this one depends on its whole record, which lists the files that it removed.
+                if task.step.output == "directory" and result.lineage in self._cache[task]:
+                    for later in self._flow.with_dependents([task]) - {task}:
+                        self._cache[later].clear()
                 # Unnamed inputs are not part of the key, so a result for other contents replaces the entry.
                 if task.step.has_unnamed_inputs:
                     self._cache[task].clear()
@@ -354,9 +358,9 @@ def _check_exit_code(
     expected = {WAITING if flow.theme == "approval" and finished - {flow.tasks[-1]} else 0}
     if observation.labels("fault"):
         expected = {{"fail": 1, "kill": -9, "edit": 0, "hold": WAITING}[command.fault.kind]}
-    # A step fails if it cannot open the file of a stale step, or if Graft finds that another run has written that file.
+    # A step fails if it cannot open the file of a stale step, and parks if another run has written that file.
     if any(task.output_file in staleness.changed_files(task) for task in staleness.stale_tasks):
-        expected.add(1)
+        expected.add(WAITING if model.parked_steps(observation) else 1)
     # An undo or a check inherits the paths that its step was passed, so it is refused too, and needs an operator.
     overwritten = {task.step for task in staleness.stale_tasks if task.output_file in staleness.changed_files(task)}
     for step in flow.steps:

@@ -62,7 +62,7 @@ class SharedDirectories:
     `patterns`, which count here only in a declared directory.
 
     Attributes:
-        protected: The directories in which a conflict fails the step, and which it therefore locks.
+        protected: The directories in which a conflict stops the step, and which it therefore locks.
     """
 
     def __init__(

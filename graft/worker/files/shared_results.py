@@ -1,14 +1,15 @@
 """Detect that another run overwrote a file which one step passes to a later one by name.
 
 Local runs share a directory. A run therefore records the content of each file in a step's result: an `output_path`, or
-a path that a function returns. A later step that names the file locks it against other runs, and fails if one of them
-has changed it. Changes by the user, or by the run's own steps, are no conflict. For a step that names a directory, see
-`graft.worker.files.shared_directories`.
+a path that a function returns. A later step that names the file locks it against other runs, and is stopped if one of
+them has changed it. Changes by the user, or by the run's own steps, are no conflict. For a step that names a directory,
+see `graft.worker.files.shared_directories`.
 """
 
 from __future__ import annotations
 
 import os
+import shlex
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import partial
@@ -186,12 +187,17 @@ class SharedResults:
             return ""
         base = self._assignment.base
         name = conflict.file.removeprefix(f"{base}/").removeprefix(f"{os.path.realpath(base)}/")  # noqa: ASYNC240
-        if conflict.is_fatal and conflict.event == "added":
-            title = f"another run has added {name} to a directory that this step reads"
-            raise StepDeferred(MISSING_FILES, title, f"once that run is over, remove its files and retry; {HINT}")
-        if conflict.is_fatal:
-            raise StepFailure("expression", f"another run has {conflict.event} {name}, which this step reads", HINT)
-        return f"another run has {conflict.event} {name}, which this step may read".encode(errors="replace").decode()
+        title = f"another run has {conflict.event} {name}"
+        if not conflict.is_fatal:
+            return f"{title}, which this step may read".encode(errors="replace").decode()
+        title += " to a directory that this step reads" if conflict.event == "added" else ", which this step reads"
+        remedy = "remove its files and retry"
+        if conflict.event != "added":
+            # An async flow keeps the writer's result, so only the flow itself can have the file written again.
+            if self._assignment.is_call or not self._assignment.workspace.stops_if_missing:
+                raise StepFailure("expression", title, HINT)
+            remedy = f"`graft retry {shlex.quote(self._assignment.run_id)} --stale rerun` writes the file again"
+        raise StepDeferred(MISSING_FILES, title, f"once that run is over, {remedy}; {HINT}")
 
     def _find_conflict(self, files: Mapping[str, LedgerEntry]) -> Conflict | None:
         for file, ours in sorted(files.items()):

@@ -55,7 +55,7 @@ def test_a_file_that_another_run_has_rebuilt_is_no_conflict(graft, write, comman
     assert "another run" not in result.err
 
 
-@pytest.mark.parametrize(("pattern", "code"), [("out/*", 1), ("out/*.txt", 0)])
+@pytest.mark.parametrize(("pattern", "code"), [("out/*", 3), ("out/*.txt", 0)])
 def test_a_pattern_does_not_lose_a_match_that_another_run_has_removed(graft, write, pattern, code):
     flow = (SHARED % f"cat {pattern}").replace("mkdir -p out", "rm -rf out; mkdir out; echo 2 > out/both.txt")
     write("flow.toml", flow)
@@ -67,7 +67,7 @@ def test_a_pattern_does_not_lose_a_match_that_another_run_has_removed(graft, wri
 
 
 @pytest.mark.parametrize("command", ["cat out/*", "tar cf all.tar out"])
-@pytest.mark.parametrize(("file", "second", "code"), [("x.db", "a", 0), ("x.db", "b", 1), ("x.log", "b", 0)])
+@pytest.mark.parametrize(("file", "second", "code"), [("x.db", "a", 0), ("x.db", "b", 3), ("x.log", "b", 0)])
 def test_a_rebuilt_database_or_log_is_not_an_added_file(graft, write, command, file, second, code):
     write("flow.toml", (SHARED % command).replace('echo 1 > "out/$NAME"', f"echo $NAME > out/{file}"))
     assert graft("run", "flow.toml", "--id", "first", "--name", "a").code == 3
@@ -75,6 +75,35 @@ def test_a_rebuilt_database_or_log_is_not_an_added_file(graft, write, command, f
     result = graft("signal", "first", "go")
     assert result.code == code, result.err
     assert ("another run has overwritten out/x.db" in result.err) == bool(code)
+
+
+CHARGE = '[nodes.charge]\nrun = "echo charge >> ledger"\nundo.run = "echo refund >> ledger"'
+CONFLICTS = {
+    "removed": SHARED.replace("mkdir -p out", "rm -rf out; mkdir out") % "grep -rl 1 out | cut -c5",
+    "overwritten": SHARED.replace('echo 1 > "out/$NAME"', "echo $NAME > out/name") % "cat out/name",
+}
+
+
+@pytest.mark.parametrize("event", CONFLICTS)
+def test_a_conflict_starts_no_undo_and_its_remedy_works(graft, write, event):
+    write("flow.toml", CONFLICTS[event] + CHARGE)
+    for name in "ab":
+        assert graft("run", "flow.toml", "--id", name, "--name", name).code == 3
+    result = graft("signal", "a", "go")
+    assert (result.code, f"another run has {event}" in result.err) == (3, True), result.err
+    assert "`graft retry a --stale rerun`" in " ".join(result.err.split())
+    assert graft("retry", "a", "--stale", "rerun").code == 3
+    assert '{"read": "a"}' in graft("signal", "a", "go").out
+    assert Path("ledger").read_text().split() == ["charge", "charge"]
+
+
+@pytest.mark.parametrize("setting", ['missing_files = "fail"', 'missing_files = "warn"', "carry_files = false"])
+def test_a_flow_that_does_not_park_fails_at_a_conflict(graft, write, setting):
+    write("flow.toml", setting + CONFLICTS["overwritten"])
+    for name in "ab":
+        assert graft("run", "flow.toml", "--id", name, "--name", name).code == 3
+    result = graft("signal", "a", "go")
+    assert (result.code, "another run has overwritten" in result.err) == (1, True), result.err
 
 
 def test_a_cleanup_needs_no_file_that_another_run_has_removed(graft, write):
@@ -110,7 +139,7 @@ def test_the_cleanup_of_another_run_stops_the_reader(graft, write, kind, cleanup
     graft(*(["cancel", "second"] if kind == "undo" else ["signal", "second", "go"]))
     assert not Path("out/a").exists()
     result = graft("signal", "first", "go")
-    assert result.code == 1, result.err
+    assert result.code == 3, result.err
     assert "another run has removed out/a" in result.err
 
 
