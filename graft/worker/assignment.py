@@ -167,7 +167,7 @@ class Assignment(msgspec.Struct, frozen=True, eq=False):
 
     def may_read_shared_results(self) -> bool:
         """Return whether earlier steps may have left files for it in a directory that runs share."""
-        is_first = not (self.node.needs or self.node.after or self.undoes_key or "/" in self.path)
+        is_first = not (self.node.needs or self.node.after or self.is_call or self.undoes_key or "/" in self.path)
         return not is_first and self.workspace.is_shared and os.access(self.workspace.ledger, os.F_OK)
 
 

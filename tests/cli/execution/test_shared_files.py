@@ -98,6 +98,28 @@ def test_naming_a_file_without_reading_it_is_no_conflict(graft, read):
     assert '{"o": "ada"}' in graft("signal", "r0", "gate").out
 
 
+ASYNC_FLOW = """
+import graft, sharing
+
+@graft.flow
+async def share(who: str):
+    file = await graft.task(sharing.path)(who)
+    await graft.signal("gate")
+    return await %s
+"""
+
+
+@pytest.mark.parametrize("read", ["graft.task(sharing.read)(file)", "graft.shell('cat data.csv')"])
+def test_a_call_does_not_read_a_file_that_another_run_overwrote(graft, write, read):
+    write("sharing.py", TASKS)
+    write("flow.py", ASYNC_FLOW % read)
+    for who in ("ada", "bob"):
+        assert graft("run", "flow.py", "--id", who, "--who", who).code == 3
+    assert '"bob"' in graft("signal", "bob", "gate").out
+    result = graft("signal", "ada", "gate")
+    assert (result.code, REPLACED in result.err) == (1, True), result.err
+
+
 def test_a_user_may_edit_the_file(graft, write):
     write_flow(RETURNED, READ, GATE)
     start(graft, "bob", "ada")
