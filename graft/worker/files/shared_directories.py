@@ -19,7 +19,7 @@ from typing import Final, Literal, NamedTuple
 from attrs import evolve
 
 from graft.worker.cache.file_references import FileReference
-from graft.worker.files.write_ledger import REMOVED, LedgerEntry, WriteLedger
+from graft.worker.files.write_ledger import LedgerEntry, WriteLedger
 from graft.worker.workspace import Workspace
 
 INCIDENTAL: Final = (".log", ".lock")  # They differ between runs that have the same results.
@@ -133,8 +133,7 @@ class SharedDirectories:
             if os.stat(file).st_ctime_ns != ours.ctime_ns and self._ledger.is_overwritten(file, ours):
                 return "overwritten"
         except OSError:
-            last_write = self._ledger.get(file)
-            if last_write is not None and last_write.writer == REMOVED and last_write.run != ours.run:
+            if self._ledger.is_removed(file):
                 return "removed"
         return None
 

@@ -1,9 +1,9 @@
 """Detect that another run overwrote a file which one step passes to a later one by name.
 
 Local runs share a directory. A run therefore records the content of each file in a step's result: an `output_path`, or
-a path that a function returns. A later step that names the file locks it against other runs, and is stopped if one of
-them has changed it. Changes by the user, or by the run's own steps, are no conflict. For a step that names a directory,
-see `graft.worker.files.shared_directories`.
+a path that a function returns. A later step that names the file locks it against other runs, and fails if one of them
+has changed it, or parks if a failure could start undos. Changes by the user, or by the run's own steps, are no
+conflict. For a step that names a directory, see `graft.worker.files.shared_directories`.
 """
 
 from __future__ import annotations
@@ -193,10 +193,10 @@ class SharedResults:
         title += " to a directory that this step reads" if conflict.event == "added" else ", which this step reads"
         remedy = "remove its files and retry"
         if conflict.event != "added":
-            # An async flow keeps the writer's result, so only the flow itself can have the file written again.
-            if self._assignment.is_call or not self._assignment.workspace.stops_if_missing:
+            if not self._assignment.workspace.parks_at_conflicts:
                 raise StepFailure("expression", title, HINT)
-            remedy = f"`graft retry {shlex.quote(self._assignment.run_id)} --stale rerun` writes the file again"
+            retry = f"graft retry {shlex.quote(self._assignment.run_id)}"
+            remedy = f"repeat the writer with `{retry} --stale rerun`, or else cancel and use `{retry} --from STEP`"
         raise StepDeferred(MISSING_FILES, title, f"once that run is over, {remedy}; {HINT}")
 
     def _find_conflict(self, files: Mapping[str, LedgerEntry]) -> Conflict | None:

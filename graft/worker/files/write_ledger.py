@@ -105,6 +105,11 @@ class WriteLedger:
         if last_write is not None and last_write.writer != REMOVED:
             self.put(file, LedgerEntry(0, self.run, REMOVED))
 
+    def is_removed(self, file: str) -> bool:
+        """Return whether another run has removed a file since it was last written."""
+        last_write = self.get(file)
+        return last_write is not None and last_write.writer == REMOVED and last_write.run != self.run
+
     def is_overwritten(self, file: str, ours: LedgerEntry) -> bool:
         """Return whether another run has changed a file since this one recorded it as a result. Raises OSError."""
         last_write = self.get(file)

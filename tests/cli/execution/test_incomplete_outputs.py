@@ -4,6 +4,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.terminals import Program
+from tests.support.waiting import until_sync
+
 SHARED = """
 params.name.type = "string"
 [nodes.write]
@@ -55,7 +58,7 @@ def test_a_file_that_another_run_has_rebuilt_is_no_conflict(graft, write, comman
     assert "another run" not in result.err
 
 
-@pytest.mark.parametrize(("pattern", "code"), [("out/*", 3), ("out/*.txt", 0)])
+@pytest.mark.parametrize(("pattern", "code"), [("out/*", 1), ("out/*.txt", 0)])
 def test_a_pattern_does_not_lose_a_match_that_another_run_has_removed(graft, write, pattern, code):
     flow = (SHARED % f"cat {pattern}").replace("mkdir -p out", "rm -rf out; mkdir out; echo 2 > out/both.txt")
     write("flow.toml", flow)
@@ -67,7 +70,7 @@ def test_a_pattern_does_not_lose_a_match_that_another_run_has_removed(graft, wri
 
 
 @pytest.mark.parametrize("command", ["cat out/*", "tar cf all.tar out"])
-@pytest.mark.parametrize(("file", "second", "code"), [("x.db", "a", 0), ("x.db", "b", 3), ("x.log", "b", 0)])
+@pytest.mark.parametrize(("file", "second", "code"), [("x.db", "a", 0), ("x.db", "b", 1), ("x.log", "b", 0)])
 def test_a_rebuilt_database_or_log_is_not_an_added_file(graft, write, command, file, second, code):
     write("flow.toml", (SHARED % command).replace('echo 1 > "out/$NAME"', f"echo $NAME > out/{file}"))
     assert graft("run", "flow.toml", "--id", "first", "--name", "a").code == 3
@@ -97,9 +100,21 @@ def test_a_conflict_starts_no_undo_and_its_remedy_works(graft, write, event):
     assert Path("ledger").read_text().split() == ["charge", "charge"]
 
 
+def test_a_file_that_another_run_has_removed_during_a_step_is_written_again(graft, write, tmp_path):
+    gate = """run = 'test $NAME = b || { touch held; until test -e go; do sleep 0.02; done; }'
+    env.NAME = "${ params.name }\""""
+    write("flow.toml", CONFLICTS["removed"].replace('wait = "signal"', gate) + CHARGE)
+    with Program("run", "flow.toml", "--id", "a", "--name", "a", cwd=tmp_path) as first:
+        until_sync(Path("held").exists)
+        assert graft("run", "flow.toml", "--name", "b").code == 0
+        write("go", "")
+        assert first.end() == 3, first.err
+    assert '{"read": "a"}' in graft("retry", "a", "--stale", "rerun").out
+
+
 @pytest.mark.parametrize("setting", ['missing_files = "fail"', 'missing_files = "warn"', "carry_files = false"])
 def test_a_flow_that_does_not_park_fails_at_a_conflict(graft, write, setting):
-    write("flow.toml", setting + CONFLICTS["overwritten"])
+    write("flow.toml", setting + CONFLICTS["overwritten"] + CHARGE)
     for name in "ab":
         assert graft("run", "flow.toml", "--id", name, "--name", name).code == 3
     result = graft("signal", "a", "go")
@@ -139,7 +154,7 @@ def test_the_cleanup_of_another_run_stops_the_reader(graft, write, kind, cleanup
     graft(*(["cancel", "second"] if kind == "undo" else ["signal", "second", "go"]))
     assert not Path("out/a").exists()
     result = graft("signal", "first", "go")
-    assert result.code == 3, result.err
+    assert result.code == (3 if kind == "undo" else 1), result.err
     assert "another run has removed out/a" in result.err
 
 

@@ -151,7 +151,7 @@ def overlap(graft, write):
 def test_a_step_does_not_read_the_directory_of_another_run(overlap, write, build, deploy, problem):
     write("deploying.py", "import shutil\ndef copy(source):\n    shutil.copytree(source, 'live')")
     result = overlap(build, deploy)
-    assert result.code == 3
+    assert result.code == 1
     assert f"another run has {problem}" in result.err
     assert not Path("live").exists()
 
