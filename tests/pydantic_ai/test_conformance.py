@@ -1,5 +1,7 @@
 """pydantic-ai's conformance suite for durable engines, on a member that is killed before each recovery."""
 
+from itertools import count
+
 import pytest
 from pydantic_ai.durable_exec.conformance import DurableEngineSuite, EngineRun
 
@@ -33,28 +35,28 @@ class Engine:
 
     def __init__(self, site):
         self.site = site
+        self._run_ids = map("r{}".format, count())
 
     def durability(self):
         return GraftDurability()
 
     async def run(self, agent, prompt):
         probe.values["agent"] = agent
-        await self.site.start(converse, prompt=prompt)
-        return await self._record()
+        return await self._record(await self.site.start(converse, next(self._run_ids), prompt=prompt))
 
     async def recover(self, run, *, after=None):
         await crash(self.site)
         await self.site.runs.retry(run.id, None if after is None else run.units[after])
-        return await self._record()
+        return await self._record(run.id)
 
-    async def _record(self):
-        error = (await self.site.end()).error
+    async def _record(self, run_id):
+        error = (await self.site.end(run_id)).error
         assert "only a failed run" in error.title, error
-        steps = [step for step in self.site.steps().values() if step.kind == "python"]
+        steps = [step for step in self.site.steps(run_id).values() if step.kind == "python"]
         statuses = {step.path: step.status for step in steps if step.path not in ("flow", "halt")}
         units, failed = ([path for path in statuses if statuses[path] == status] for status in ("succeeded", "failed"))
         assert units
-        return EngineRun("r", probe.values.pop("output"), units, failed=failed)
+        return EngineRun(run_id, probe.values.pop("output"), units, failed=failed)
 
 
 class TestGraft(DurableEngineSuite):
