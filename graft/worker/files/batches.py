@@ -99,9 +99,9 @@ async def in_batch[T](work: Callable[[], T], abandoned: AbandonFlag) -> T:
             _schedule_turn(queue)
         queue.append(check)
         await check.is_done.wait()
-        assert check.result is not None, "a check is done only after it has run"
-        result: T = check.result.unwrap()
     except BaseException:
         abandoned.is_set = True
         raise
+    assert check.result is not None, "a check is done only after it has run"
+    result: T = check.result.unwrap()
     return result
