@@ -343,7 +343,11 @@ class Oracle:
         if command.verb == "approve":
             foreign = {file for run_id, file, _ in self._writes if run_id != command.run_id}
             return {task for task in staleness.stale_tasks if staleness.changed_files(task) & foreign}
-        if command.stale != "fail" and all(map(staleness.must_rerun, staleness.stale_tasks)):
+        # A kill may have left a later step's effect in doubt.
+        later = self._flow.with_dependents(staleness.stale_tasks) - run.results.keys()
+        started = (task for task in later if run.steps.get(task.path, {}).get("started_at"))
+        is_in_doubt = run.status == "interrupted" and any(task.step.effect in ("once", "undo") for task in started)
+        if command.stale != "fail" and not is_in_doubt and all(map(staleness.must_rerun, staleness.stale_tasks)):
             return set()
         return staleness.stale_tasks | (staleness.doubtful_tasks if command.stale == "fail" else set())
 

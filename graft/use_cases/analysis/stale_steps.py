@@ -35,6 +35,7 @@ from graft.formatting import MAX_LISTED, counted
 from graft.plan import Node, Plan, encode
 from graft.plan.actions import PythonAction, ValueAction
 from graft.plan.calls import is_async
+from graft.plan.error_types import MISSING_FILES
 from graft.plan.targets import with_same_targets
 from graft.statuses import FINAL, NOT_SELECTED, REUSED
 from graft.use_cases.analysis.changed_files import changed_files
@@ -47,6 +48,7 @@ from graft.use_cases.analysis.run_records import RunRecords, read_records
 from graft.use_cases.analysis.upgrade_preview import check_same_flow, upgrade_effects
 from graft.use_cases.run_environment.changes import task_variables
 from graft.worker.cache.inherited_variables import counts
+from graft.worker.files.shared_results import OTHER_RUN
 
 _BOUNDARY: Final = re.compile(r"\[[^\]]*\]|/")
 _SCRATCH: Final = "$GRAFT_SCRATCH"
@@ -416,7 +418,9 @@ class _Decision:
         is_inherited = step is not None and step.reason in (REUSED, NOT_SELECTED)
         if step is not None and not is_inherited:
             has_own_items = step.map_total is not None or step.rounds is not None
-            if has_own_items or not (step.attempt or step.children or step.status == "succeeded"):
+            error = step.error if step.attempt <= 1 else None  # A conflict parks an attempt before it starts.
+            is_held = error is not None and error.type == MISSING_FILES and error.title.startswith(OTHER_RUN)
+            if has_own_items or is_held or not (step.attempt or step.children or step.status == "succeeded"):
                 return _Repeats.REPEATABLE
         nodes: list[Node] = [node]
         if is_inherited and (block := node.action.opens()) is not None:

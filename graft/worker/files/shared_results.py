@@ -42,6 +42,7 @@ MAX_HASHED_BYTES: Final = 64 * 1024**2  # a larger returned file counts as chang
 MAX_VALUES: Final = 20_000  # searched for file names in one result or argument table
 MAX_RETURNED_FILES: Final = 1000  # searched in a directory that a function returns
 SHARED_BY_DESIGN: Final = (".db", ".sqlite", ".sqlite3", ".duckdb", *INCIDENTAL)
+OTHER_RUN: Final = "another run has "  # starts the title of a conflict
 HINT: Final = (
     "concurrent runs share this directory: write the file to `ctx.scratch` or $GRAFT_SCRATCH, or pass the stored file "
     '(the result of `ctx.keep` or `output = "file"`) instead of its name'
@@ -187,7 +188,7 @@ class SharedResults:
             return ""
         base = self._assignment.base
         name = conflict.file.removeprefix(f"{base}/").removeprefix(f"{os.path.realpath(base)}/")  # noqa: ASYNC240
-        title = f"another run has {conflict.event} {name}"
+        title = f"{OTHER_RUN}{conflict.event} {name}"
         if not conflict.is_fatal:
             return f"{title}, which this step may read".encode(errors="replace").decode()
         title += " to a directory that this step reads" if conflict.event == "added" else ", which this step reads"

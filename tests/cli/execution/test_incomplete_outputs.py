@@ -87,9 +87,9 @@ CONFLICTS = {
 }
 
 
-@pytest.mark.parametrize("event", CONFLICTS)
-def test_a_conflict_starts_no_undo_and_its_remedy_works(graft, write, event):
-    write("flow.toml", CONFLICTS[event] + CHARGE)
+@pytest.mark.parametrize(("event", "effect"), [("removed", ""), ("overwritten", 'effect = "once"')])
+def test_a_conflict_starts_no_undo_and_its_remedy_works(graft, write, event, effect):
+    write("flow.toml", CONFLICTS[event].replace("[outputs]", f"{effect}\n[outputs]") + CHARGE)
     for name in "ab":
         assert graft("run", "flow.toml", "--id", name, "--name", name).code == 3
     result = graft("signal", "a", "go")
