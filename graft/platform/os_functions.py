@@ -7,24 +7,19 @@ A replacement in between would end the removal with an AssertionError.
 import os
 import shutil
 from collections.abc import Callable
-from functools import cache
+from functools import cache, partial
+from types import ModuleType
 from typing import Any
 
 
 def replace_os_function(name: str, function: Callable[..., Any]) -> None:
-    """Set a function of `os`. The new one must have the same `__name__`."""
-    _look_up_by_name()
+    pin_for_shutil()
     setattr(os, name, function)
 
 
 @cache
-def _look_up_by_name() -> None:
-    module: Any = shutil
-    original = module._rmtree_safe_fd_step
-
-    def step(stack: list[tuple[Any, ...]], on_error: object) -> None:
-        function, *rest = stack[-1]
-        stack[-1] = (getattr(os, getattr(function, "__name__", ""), function), *rest)
-        original(stack, on_error)
-
-    module._rmtree_safe_fd_step = step
+def pin_for_shutil() -> None:
+    """Give `shutil` a view of `os` in which those two functions never change."""
+    view = ModuleType("os")
+    vars(view).update(close=os.close, lstat=os.lstat, __getattr__=partial(getattr, os))
+    vars(shutil)["os"] = view

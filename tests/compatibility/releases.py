@@ -107,8 +107,16 @@ def check_out_once(release, cache):
         if not directory.exists():
             partial = cache / f"{release}.partial"
             check_out(release, partial)
+            _protect_removals(partial / "graft")
             partial.rename(directory)
     return _program_in(directory)
+
+
+def _protect_removals(package):
+    """Backport `os_functions`. Without it, a release up to 0.9.0 can crash on exit, depending on timing."""
+    shutil.copy(ROOT / "graft/platform/os_functions.py", package / "_backport.py")
+    with open(package / "__init__.py", "a") as file:
+        file.write("\nfrom graft._backport import pin_for_shutil\npin_for_shutil()\n")
 
 
 def _program_in(directory):
