@@ -1,3 +1,3 @@
 """Graft's version. This module has no imports, so any package can use it."""
 
-__version__ = "0.10.0"
+__version__ = "0.11.0"
