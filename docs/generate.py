@@ -60,7 +60,7 @@ from graft.sim.flow.invariants import RULES as SIM_RULES
 from graft.statuses import PAUSES, REJECTION_REASONS, STATUSES
 from graft.storage.space import DISK_THRESHOLDS, QUOTA_THRESHOLDS
 from graft.transport.methods import METHODS, STANDARD_METHODS, allowed_roles
-from graft.use_cases.analysis.time_spent import ACTIVITIES
+from graft.use_cases.explanations.time_spent import ACTIVITIES
 from graft.web.routing import PUBLIC, all_routes
 from graft.worker.failures import DETAIL_CHARS
 from graft.worker.files.access import MAX_DOWNLOAD_BYTES

@@ -1,6 +1,6 @@
 """The options of the check for stale steps, and confirmations. Every front end of a repair uses them.
 
-The check itself is `graft.use_cases.analysis.stale_steps`, which most callers never need to import.
+The check itself is `graft.use_cases.repairs.stale_steps`, which most callers never need to import.
 """
 
 from __future__ import annotations

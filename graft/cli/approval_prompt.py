@@ -24,14 +24,14 @@ from graft.engine.driver.state.reason_formatting import display_reason
 from graft.errors import Denied, GraftError, InvalidParams, RunConflict
 from graft.plan.actions import WaitAction
 from graft.plan.types import render_type
-from graft.use_cases.analysis.outline import node_at, run_nodes
 from graft.use_cases.connections.interrupts import Interrupts
+from graft.use_cases.explanations.outline import node_at, run_nodes
 from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service
     from graft.api.runs import InboxItem, RunView
-    from graft.use_cases.analysis.stale_steps import StaleSteps
+    from graft.use_cases.repairs.stale_steps import StaleSteps
 
 MAX_LINE: Final = 4096
 YES, NO = ("y", "yes"), ("n", "no")
@@ -97,7 +97,7 @@ class _Prompt:
                         question.cancel()
 
     async def _dialogue(self) -> bool:
-        from graft.use_cases.analysis.stale_steps import check_approval, retry_warnings, stale_in_answer
+        from graft.use_cases.repairs.stale_steps import check_approval, retry_warnings, stale_in_answer
 
         item = self._item
         for text in retry_warnings(await stale_in_answer(self._engine, item.run_id), item.run_id):
@@ -137,7 +137,7 @@ class _Prompt:
 
 async def ask_about_stale_steps(stale: StaleSteps) -> OnStale | None:
     """Ask what to do about the stale steps that stop a repair. Return None without an answer or a terminal."""
-    from graft.use_cases.analysis.stale_steps import describe_changes
+    from graft.use_cases.repairs.stale_steps import describe_changes
 
     if not stale.unsettled or not can_prompt() or is_ci(os.environ):
         return None

@@ -22,7 +22,6 @@ from graft.cli.session import run_with_service
 from graft.errors import RunConflict, UsageError
 from graft.formatting import counted, join_names, timestamp
 from graft.statuses import BAD, FINAL
-from graft.use_cases.analysis.run_filter import blocked_runs_filter, combine_filters, waiting_reasons
 from graft.use_cases.bulk.runner import (
     DONE,
     LEFT_TO_STARTER,
@@ -38,6 +37,7 @@ from graft.use_cases.bulk.runner import (
 from graft.use_cases.bulk.unknown_filters import describe_unknown_filters
 from graft.use_cases.connections.interrupts import Interrupts
 from graft.use_cases.connections.location import Location
+from graft.use_cases.explanations.run_filter import blocked_runs_filter, combine_filters, waiting_reasons
 from graft.use_cases.run_environment.checks import changed_variables, describe_environment
 
 

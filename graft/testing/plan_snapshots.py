@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from graft.plan.validators import without_validators
-from graft.use_cases.analysis.plan_diff import plan_lines
+from graft.use_cases.explanations.plan_diff import plan_lines
 from graft.use_cases.flows.loading import compile_flow
 from graft.use_cases.simulation.isolation import call_isolated, services_to_hide
 from graft.use_cases.simulation.mocked_flows import NamedFlow

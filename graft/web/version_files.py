@@ -20,9 +20,9 @@ from graft.api.deployments import Deploy
 from graft.api.protocol import RunReader
 from graft.api.repairs import StaleCheck
 from graft.api.runs import RunView
-from graft.use_cases.analysis.deployment_changes import read_file
-from graft.use_cases.analysis.stale_steps import StaleSteps
+from graft.use_cases.explanations.deployment_changes import read_file
 from graft.use_cases.repairs.retries import FindStale, VersionFiles
+from graft.use_cases.repairs.stale_steps import StaleSteps
 from graft.utilities.coroutines import run_sync
 
 

@@ -10,7 +10,7 @@ from graft.api.run_query import RunQuery
 from graft.errors import UsageError
 from graft.service.maintenance import indexer
 from graft.service.queries import search
-from graft.use_cases.analysis.run_filter import parse_filter
+from graft.use_cases.explanations.run_filter import parse_filter
 from tests.apps.attached import finished, open_standalone, open_workers
 from tests.support.waiting import until, until_sync
 

@@ -12,7 +12,7 @@ from graft.plan.deployment import RunRetention
 from graft.service.maintenance.retention import Pruner
 from graft.sim.flow.replay import RunReplayer
 from graft.statuses import CHECK_DELAYED
-from graft.use_cases.analysis.recordings import read_recording
+from graft.use_cases.simulation.recordings import read_recording
 from graft.worker.hosts import app_wire
 from tests.apps.attached import finished, open_standalone, open_workers, result_of, step_of
 from tests.support.network import open_proxy

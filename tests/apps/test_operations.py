@@ -18,8 +18,8 @@ from graft.member.server.monitoring.monitor import RunLog
 from graft.observability.instruments import Registry
 from graft.plan.apps import REPLAY, describe_worker
 from graft.statuses import LOST_MEMBER
-from graft.use_cases.analysis.selection import select
 from graft.use_cases.repairs.retries import prepare_retry
+from graft.use_cases.repairs.selection import select
 from tests.apps.fake_workers import MAX_STEPS, FakeWorkers, order_plan
 from tests.support.servers import open_services
 from tests.support.waiting import until

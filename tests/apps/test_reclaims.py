@@ -12,7 +12,7 @@ from graft.apps import attachment, files
 from graft.dispatch.apps.connection import WorkerConnection
 from graft.engine.commands import AttemptSettled
 from graft.engine.reclaims import DETACHED
-from graft.use_cases.analysis.recordings import read_recording
+from graft.use_cases.simulation.recordings import read_recording
 from graft.worker.hosts import app_wire, wire
 from tests.apps.attached import (
     finished,

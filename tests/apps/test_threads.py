@@ -11,7 +11,7 @@ from graft.api.inspection import RetryEffect
 from graft.api.json_records import walk_steps
 from graft.cli.render.apps import print_apps
 from graft.statuses import AWAITS_THREAD
-from graft.use_cases.analysis.retry_preview import describe_retry
+from graft.use_cases.repairs.retry_preview import describe_retry
 from tests.apps.attached import finished, open_standalone, open_workers, result_of, step_of
 from tests.support.network import open_proxy
 from tests.support.waiting import until

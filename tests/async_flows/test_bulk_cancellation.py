@@ -7,10 +7,10 @@ from graft import flow, signal
 from graft.api.run_query import RunQuery
 from graft.errors import Unreachable
 from graft.service.local import LocalService
-from graft.use_cases.analysis.run_filter import parse_filter
 from graft.use_cases.bulk import runner as bulk_operations
 from graft.use_cases.bulk.actions import cancel_action
 from graft.use_cases.bulk.runner import BulkOperation, select_runs
+from graft.use_cases.explanations.run_filter import parse_filter
 from tests.async_flows.sites import local, steady_clock  # noqa: F401
 from tests.support.waiting import until
 

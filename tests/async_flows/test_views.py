@@ -21,7 +21,7 @@ from graft.errors import UnknownRun
 from graft.member.server.monitoring import flow_metrics as metrics
 from graft.member.server.monitoring.spans import run_spans
 from graft.observability.instruments import Registry
-from graft.use_cases.analysis.inspection.nurseries import nest
+from graft.use_cases.explanations.inspection.nurseries import nest
 from graft.use_cases.flows.loading import compile_flow
 from tests.cli import conftest as cli
 from tests.support.servers import open_services

@@ -27,7 +27,7 @@ from graft.service.maintenance.indexer import Indexer
 from graft.service.queries.history import open_history
 from graft.storage.compaction import compact
 from graft.storage.store import DiskStore, open_store
-from graft.use_cases.analysis.run_filter import parse_filter, time_range_filter
+from graft.use_cases.explanations.run_filter import parse_filter, time_range_filter
 from graft_dsl import compile_text
 from tests.support.waiting import until
 

@@ -7,7 +7,7 @@ import pytest
 from graft.errors import InvalidFlow
 from graft.plan.hooks import hook_plan
 from graft.plan.migration import align_plan, compare_plans
-from graft.use_cases.analysis.plan_diff import diff_plans
+from graft.use_cases.explanations.plan_diff import diff_plans
 from graft_dsl import compile_file, compile_text
 from tests.support.python_flows import compile_python, exported, forget
 

@@ -11,8 +11,8 @@ from graft.engine.commands import RegisterPlan, SetStandbys, StartRun
 from graft.engine.driver.environment import Capacity
 from graft.errors import UsageError
 from graft.plan import encode
-from graft.use_cases.analysis.selection import Selection, check_anchors
-from graft.use_cases.analysis.unschedulable import unschedulable_nodes
+from graft.use_cases.explanations.unschedulable import unschedulable_nodes
+from graft.use_cases.repairs.selection import Selection, check_anchors
 from graft_dsl import compile_text
 from tests.simulators.engine.runner import check_replay, run_trial, run_world
 from tests.simulators.engine.trial import draw_with_affinity

@@ -6,7 +6,7 @@ import pytest
 
 from graft.engine.commands import AppendAudit, SetQuota, StartRun, decode_command, encode_command
 from graft.engine.records import CHANGES, DENIALS, TRAFFIC, canonical_json, entry_hash
-from graft.use_cases.analysis.audit import Head, Verifier, parse_checkpoint
+from graft.use_cases.cluster.audit import Head, Verifier, parse_checkpoint
 from graft_dsl import compile_text
 from tests.simulators.engine.harness import EngineHarness
 

@@ -13,9 +13,9 @@ from graft.plan.deployment import RunRetention
 from graft.programs.dag_builder import inspection
 from graft.service.local import LocalService
 from graft.statuses import FINAL
-from graft.use_cases.analysis.explanation import explain_run, explain_step, read_awaited
-from graft.use_cases.analysis.parked import parked_steps
+from graft.use_cases.explanations.explanation import explain_run, explain_step, read_awaited
 from graft.use_cases.operations.runs import prune_runs
+from graft.use_cases.repairs.parked import parked_steps
 from graft_dsl.compiler import compile_documents
 from graft_dsl.python.builder import build_object
 from tests.async_flows.sites import local, probe, site, steady_clock  # noqa: F401

@@ -14,7 +14,7 @@ from graft.service.audit import trail as trail_module
 from graft.service.audit.requests import AuditedRequest
 from graft.service.audit.trail import AuditTrail
 from graft.service.local import LocalService
-from graft.use_cases.analysis.audit import latest_entries
+from graft.use_cases.cluster.audit import latest_entries
 from tests.support.waiting import until
 
 REMOVE = AuditRecord(CALLED, "Remove", identity="ann", method="Workflows/Remove")

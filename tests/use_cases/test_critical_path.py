@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 from graft.api.runs import EventView, RunView, StepView
 from graft.plan import Block, Node
 from graft.statuses import INTERRUPTED, LOST_MEMBER, SLEEPING, STATUSES
-from graft.use_cases.analysis.critical_path import PathLink, critical_path
-from graft.use_cases.analysis.run_tree import RunTree
-from graft.use_cases.analysis.time_spent import ACTIVITIES, TimeSpent
+from graft.use_cases.explanations.critical_path import PathLink, critical_path
+from graft.use_cases.explanations.run_tree import RunTree
+from graft.use_cases.explanations.time_spent import ACTIVITIES, TimeSpent
 from tests.support.plans import START, group, mapped, plan_of, run_of, step, task
 
 

@@ -293,7 +293,7 @@ async def test_graft_ui_serves_a_new_directory_but_not_a_mistyped_one(tmp_path, 
 
 
 async def test_the_last_run_of_a_flow_may_be_a_backfill(api, monkeypatch):
-    monkeypatch.setattr("graft.use_cases.analysis.health.RECENT_RUNS", 1)
+    monkeypatch.setattr("graft.use_cases.explanations.health.RECENT_RUNS", 1)
     await api.schedule(DAILY + "nodes.a.value = 1")
     await api.post_ok("/schedules/f/trigger")
     (started,) = (await api.post_ok("/schedules/f/backfill", start="2024-03-01", end="2024-03-01")).json()["started"]

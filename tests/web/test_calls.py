@@ -10,8 +10,8 @@ from graft.client import Client
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
 from graft.service.queries.inspection.call_index import CallIndex
-from graft.use_cases.analysis.inspection.runs import run_detail
 from graft.use_cases.connections.shared_reads import SharedReads
+from graft.use_cases.explanations.inspection.runs import run_detail
 from graft.use_cases.flows.loading import compile_flow
 from tests.support.servers import open_services
 from tests.support.web_api import open_api

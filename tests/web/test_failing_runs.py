@@ -85,9 +85,9 @@ async def test_only_a_success_with_the_same_params_supersedes_a_failure(api, mon
 
 
 async def test_a_flood_of_failures_does_not_hide_another_flow(api, monkeypatch):
-    for module in ("graft.use_cases.analysis.health", "graft.web.routes.overview"):
+    for module in ("graft.use_cases.explanations.health", "graft.web.routes.overview"):
         monkeypatch.setattr(f"{module}.MAX_COUNTED_FAILURES", 2)
-    monkeypatch.setattr("graft.use_cases.analysis.health.FAILURE_PAGE_SIZE", 3)
+    monkeypatch.setattr("graft.use_cases.explanations.health.FAILURE_PAGE_SIZE", 3)
     await bill(api, 0, "old", fails=True, name="refund")
     for customer in range(7):
         await bill(api, customer, f"r{customer}", fails=True)

@@ -16,11 +16,11 @@ from graft.cli.render.step_details import step_lines
 from graft.plan import ErrorRecord
 from graft.plan.deployment import scheduled_run_id
 from graft.service.queries.history import open_history
-from graft.use_cases.analysis import health
-from graft.use_cases.analysis.explanation import explain_run
-from graft.use_cases.analysis.failures import tolerated_errors
-from graft.use_cases.analysis.step_details import fetch_step_details
 from graft.use_cases.connections.stored_runs import StoredRuns
+from graft.use_cases.explanations import health
+from graft.use_cases.explanations.explanation import explain_run
+from graft.use_cases.explanations.failures import tolerated_errors
+from graft.use_cases.explanations.step_details import fetch_step_details
 from tests.support.waiting import until
 from tests.support.web_api import open_api
 

@@ -10,7 +10,7 @@ from graft.api.run_query import RunQuery
 from graft.service.maintenance import indexer
 from graft.service.queries.run_index import DIRECTORY, RunIndex
 from graft.service.queries.search import BUCKET_BITS, RunFilter, _bucket_term
-from graft.use_cases.analysis.run_filter import parse_filter, time_range_filter
+from graft.use_cases.explanations.run_filter import parse_filter, time_range_filter
 from tests.support.waiting import until
 from tests.support.web_api import open_api
 

@@ -23,7 +23,7 @@ async def deploy(api, text, name="f"):
 
 
 async def test_the_list_merges_deployments_schedules_and_runs(api, monkeypatch):
-    monkeypatch.setattr("graft.use_cases.analysis.health.SCANNED_RUNS", 1)
+    monkeypatch.setattr("graft.use_cases.explanations.health.SCANNED_RUNS", 1)
     await deploy(api, VALUE, "a")
     await api.run(VALUE, "older", name="a")
     scheduled = api.compile(VALUE + "[[schedules]]\nevery = '1d'", "b")

@@ -10,7 +10,7 @@ import pytest
 from graft.api.inspection import MAX_LOG_FILES, LogQuery
 from graft.api.starts import Start
 from graft.storage.blobs import BlobDirectory
-from graft.use_cases.analysis.inspection.logs import read_log_page, search_logs
+from graft.use_cases.explanations.inspection.logs import read_log_page, search_logs
 from graft.worker.logs import archive
 from graft.worker.logs.slices import MAX_LINE, read_slice
 from graft.worker.logs.store import LogStore

@@ -11,9 +11,9 @@ from graft.api.operations import Upgrade
 from graft.api.runs import is_in_step
 from graft.errors import Denied
 from graft.plan import encode
-from graft.use_cases.analysis.file_diffs import MAX_COMPARED_LINES, MAX_DIFF_LINES, diff_texts
-from graft.use_cases.analysis.upgrade_preview import upgrade_effects
+from graft.use_cases.explanations.file_diffs import MAX_COMPARED_LINES, MAX_DIFF_LINES, diff_texts
 from graft.use_cases.flows.loading import compile_flow
+from graft.use_cases.repairs.upgrade_preview import upgrade_effects
 from graft.web.backend import Caller
 from graft.web.backends.directory import _submit
 from tests.support.web_api import as_user

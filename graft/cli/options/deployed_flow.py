@@ -27,7 +27,7 @@ from graft.use_cases.connections.location import Location
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
     from graft.api.starts import Start
-    from graft.use_cases.analysis.selection import Selection
+    from graft.use_cases.repairs.selection import Selection
     from graft_dsl import Compiled
 
 
@@ -99,8 +99,8 @@ async def check_new_run(reader: RunReader, start: Start, run_id: str, params: di
 
 async def select_deployed(reader: RunReader, flow: Compiled, params: dict[str, Any], **options: Any) -> Selection:
     """Select the nodes for --from or --only, comparing the earlier run with the deployed files."""
-    from graft.use_cases.analysis.selection import select
     from graft.use_cases.flows.deployments import flow_directory
+    from graft.use_cases.repairs.selection import select
 
     with TemporaryDirectory(prefix="graft-") as scratch:
         base = await flow_directory(reader, str(flow.base), Path(scratch))

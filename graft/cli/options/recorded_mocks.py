@@ -39,8 +39,8 @@ def resolve_recording(run: str | None, file: str | None, location: Location) -> 
 
 def _read_run(run: str, location: Location) -> tuple[str, RecordedMocks]:
     from graft.cli.read_session import read
-    from graft.use_cases.analysis.recordings import read_recording
     from graft.use_cases.operations.runs import find_run
+    from graft.use_cases.simulation.recordings import read_recording
 
     async def body(source: RunReader) -> tuple[str, RecordedMocks]:
         view = await find_run(source, run)

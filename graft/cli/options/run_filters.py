@@ -16,7 +16,7 @@ from graft.cli.options.times import parse_when
 from graft.cli.render.terminal import warn
 from graft.errors import UsageError
 from graft.platform.wall_clock import now_ms
-from graft.use_cases.analysis.run_filter import (
+from graft.use_cases.explanations.run_filter import (
     combine_filters,
     ended_before_filter,
     parse_filter,

@@ -14,7 +14,7 @@ from graft.api.timestamps import iso
 from graft.cli.render.styles import Span
 from graft.cli.render.table import print_table
 from graft.cli.render.terminal import Paint, out
-from graft.use_cases.analysis.health import describe_missing_workers
+from graft.use_cases.explanations.health import describe_missing_workers
 from graft.utilities.safe_text import plain_text
 
 RELEASE_COLUMNS: Final = ("APP", "RELEASE", "SINCE", "RUNNING", "LIVE RUNS", "PARKED")

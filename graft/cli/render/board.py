@@ -40,8 +40,8 @@ from graft.statuses import (
     SLEEPING,
     STATUSES,
 )
-from graft.use_cases.analysis.failures import error_title
-from graft.use_cases.analysis.outline import layer_depth, run_calls
+from graft.use_cases.explanations.failures import error_title
+from graft.use_cases.explanations.outline import layer_depth, run_calls
 
 # Event names that differ from the resulting status.
 STATUS_OF_EVENT: dict[str, str] = {"retrying": "backing_off", "started": "running", "stopping": "cancelling"}

@@ -11,7 +11,7 @@ from graft.api.protocol import RunReader
 from graft.api.runs import RunView
 from graft.errors import GraftError
 from graft.reasons import parse_reason
-from graft.use_cases.analysis.outline import node_at, plan_path, run_nodes
+from graft.use_cases.explanations.outline import node_at, plan_path, run_nodes
 from graft.utilities.safe_text import plain_text
 
 MAX_ITEMS: Final = 3  # explained steps of one node

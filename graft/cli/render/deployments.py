@@ -17,8 +17,8 @@ from graft.cli.render.styles import Span
 from graft.engine.driver.state.reason_formatting import display_reason
 from graft.plan import Param
 from graft.plan.apps import split_app_base
-from graft.use_cases.analysis.deployment_changes import VersionChange
-from graft.use_cases.analysis.plan_diff import PlanChange
+from graft.use_cases.explanations.deployment_changes import VersionChange
+from graft.use_cases.explanations.plan_diff import PlanChange
 
 MAX_LISTED_FIRINGS: Final = 5
 

@@ -12,10 +12,10 @@ from graft.cli.render import styles
 from graft.cli.render.styles import Span
 from graft.engine.driver.state.reason_formatting import display_reason
 from graft.statuses import FINAL, MANUAL
-from graft.use_cases.analysis.causes import Cause
-from graft.use_cases.analysis.explanation import RunExplanation, StepExplanation, unfinished_ms
-from graft.use_cases.analysis.failures import error_title, failure_reason
-from graft.use_cases.analysis.time_spent import ACTIVITIES
+from graft.use_cases.explanations.causes import Cause
+from graft.use_cases.explanations.explanation import RunExplanation, StepExplanation, unfinished_ms
+from graft.use_cases.explanations.failures import error_title, failure_reason
+from graft.use_cases.explanations.time_spent import ACTIVITIES
 
 MAX_STEPS: Final = 50
 MAX_LINKS: Final = 12

@@ -10,7 +10,7 @@ import secrets
 from collections.abc import Iterable, Iterator
 
 from graft.plan import ErrorRecord
-from graft.use_cases.analysis.failures import error_title
+from graft.use_cases.explanations.failures import error_title
 from graft.utilities.safe_text import one_line
 
 

@@ -22,7 +22,7 @@ from graft.cli.render.styles import Span
 from graft.engine.driver.state.reason_formatting import display_reason
 from graft.reasons import parse_reason
 from graft.statuses import BETWEEN_ITERATIONS, CANCELLED_BY_FLOW, EXPIRED, FINAL, NOTHING_TO_UNDO, RESTARTED
-from graft.use_cases.analysis.outline import has_async_flow
+from graft.use_cases.explanations.outline import has_async_flow
 
 SELF_EXPLANATORY = frozenset({("cancelled", CANCELLED_BY_FLOW), ("succeeded", RESTARTED), ("succeeded", EXPIRED)})
 QUIET = frozenset({"pending", "ready", "queued"})

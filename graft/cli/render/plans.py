@@ -11,13 +11,13 @@ import attrs
 from graft.cli.render.styles import Span
 from graft.formatting import format_value, join_names, truncate
 from graft.plan import Plan
-from graft.use_cases.analysis.outline import caught_by, describe_node, stage_numbers, walk
-from graft.use_cases.analysis.plan_diff import PlanChange
+from graft.use_cases.explanations.outline import caught_by, describe_node, stage_numbers, walk
+from graft.use_cases.explanations.plan_diff import PlanChange
 from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:
-    from graft.use_cases.analysis.cache_forecast import Forecast, StepForecast
-    from graft.use_cases.analysis.selection import Selection
+    from graft.use_cases.explanations.cache_forecast import Forecast, StepForecast
+    from graft.use_cases.repairs.selection import Selection
 
 HIDDEN = "***"
 MAX_SHOWN = 60

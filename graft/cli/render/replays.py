@@ -17,7 +17,7 @@ from graft.plan.undo_blocks import undone_path
 from graft.service.maintenance.log_replay import LogReplay
 from graft.sim.flow.replay import ReplayedRun
 from graft.statuses import FINAL
-from graft.use_cases.analysis.replay_diff import DIFFERENT_RESULT, Comparison, Difference, collapse_items
+from graft.use_cases.simulation.replay_diff import DIFFERENT_RESULT, Comparison, Difference, collapse_items
 
 MAX_STEPS: Final = 40  # longer traces are abbreviated
 LABELS: Final = {DIFFERENT_RESULT: "different result", "does not end": "does not finish"}

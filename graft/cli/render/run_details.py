@@ -24,8 +24,8 @@ from graft.plan.migration import short_hash
 from graft.plan.tags import displayed
 from graft.reasons import parse_reason
 from graft.statuses import ACTIVE, BAD, FINAL, INTERRUPTED, MANUAL, STORE_FULL
-from graft.use_cases.analysis.failures import fatal_errors
-from graft.use_cases.analysis.inspection.nurseries import NURSERY, Nursery, nest
+from graft.use_cases.explanations.failures import fatal_errors
+from graft.use_cases.explanations.inspection.nurseries import NURSERY, Nursery, nest
 
 SMALL_MAP = 12
 MAX_ITEMS = 50

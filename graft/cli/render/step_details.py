@@ -17,8 +17,8 @@ from graft.engine.driver.state.reason_formatting import display_reason
 from graft.plan.actions import KIND_NAMES
 from graft.plan.tags import displayed
 from graft.statuses import PEER, STATUSES
-from graft.use_cases.analysis.failures import error_title
-from graft.use_cases.analysis.step_details import AttemptView, StepDetails
+from graft.use_cases.explanations.failures import error_title
+from graft.use_cases.explanations.step_details import AttemptView, StepDetails
 
 VALUE_LINES = 40
 ITEMS = 50

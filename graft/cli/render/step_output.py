@@ -26,7 +26,7 @@ from graft.cli.render.terminal import note
 from graft.errors import GraftError
 from graft.platform.terminal import is_debugging
 from graft.statuses import FINAL
-from graft.use_cases.analysis.step_details import GROUP_LINES, last_lines
+from graft.use_cases.explanations.step_details import GROUP_LINES, last_lines
 
 PIPE_BUFFER_BYTES: Final = 4096
 """The number of bytes that a writable pipe accepts without blocking."""

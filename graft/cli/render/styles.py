@@ -18,7 +18,7 @@ from graft.formatting import status_label
 from graft.ids import LOCAL_MEMBER
 from graft.plan import ErrorRecord
 from graft.statuses import STATUSES
-from graft.use_cases.analysis.failures import error_title
+from graft.use_cases.explanations.failures import error_title
 from graft.utilities.safe_text import one_line, plain_text
 
 Span = tuple[str, str]

@@ -16,11 +16,11 @@ from graft.errors import RunConflict, UnknownRun, UsageError
 from graft.reasons import parse_reason
 from graft.service.resolution import ADD_RESULT_HINT, DID, DID_NOT, REMAINING_STEPS
 from graft.statuses import BAD, FINAL, MANUAL
-from graft.use_cases.analysis.retry_preview import check_retry, read_for_retry
-from graft.use_cases.analysis.rewind_warnings import read_rewind_warnings
-from graft.use_cases.analysis.stale_steps import retry_warnings
 from graft.use_cases.bulk.runner import DONE, LEFT_TO_STARTER, BulkAction, RunResult
 from graft.use_cases.repairs.retries import FindStale, plan_on_version, retry_on_version
+from graft.use_cases.repairs.retry_preview import check_retry, read_for_retry
+from graft.use_cases.repairs.rewind_warnings import read_rewind_warnings
+from graft.use_cases.repairs.stale_steps import retry_warnings
 
 UNSUCCESSFUL: Final = sorted({*BAD, "cancelled"})
 

@@ -17,15 +17,15 @@ from graft.plan.deployment import DeclaredSchedule, scheduled_run_id
 from graft.platform.wall_clock import now_ms
 from graft.service.backfill_limits import limit_parallel
 from graft.statuses import BAD, FINAL
-from graft.use_cases.analysis.failures import error_title, fatal_errors
 from graft.use_cases.bulk.runner import POLL_SECONDS, REFUSED, RunResult, awaits_key
+from graft.use_cases.explanations.failures import error_title, fatal_errors
 from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:
     from graft.api.deployments import Deploy
     from graft.api.protocol import Service
     from graft.api.runs import RunSummary
-    from graft.use_cases.analysis.changes import FileChange
+    from graft.use_cases.repairs.changes import FileChange
     from graft.use_cases.repairs.reruns import Rerun
     from graft_dsl import Compiled
 

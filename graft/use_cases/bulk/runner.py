@@ -30,7 +30,7 @@ from graft.api.runs import RunSummary
 from graft.errors import Denied, ErrorCode, GraftError, RunConflict, UnknownRun, UsageError
 from graft.reasons import parse_reason
 from graft.statuses import FINAL
-from graft.use_cases.analysis.run_filter import combine_filters
+from graft.use_cases.explanations.run_filter import combine_filters
 
 PAGE_SIZE: Final = 200
 ROUND_SIZE: Final = 32

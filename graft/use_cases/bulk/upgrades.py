@@ -14,10 +14,10 @@ from graft.errors import Denied, ErrorCode, GraftError, UnknownRun
 from graft.plan import Plan
 from graft.plan.apps import split_app_base
 from graft.statuses import FINAL
-from graft.use_cases.analysis.upgrade_preview import describe_upgrade
 from graft.use_cases.bulk.live_checks import FATAL_ERRORS
 from graft.use_cases.connections.location import Location
 from graft.use_cases.repairs.recovery import check_upgrade, upgrade_run
+from graft.use_cases.repairs.upgrade_preview import describe_upgrade
 from graft.use_cases.run_environment.checks import environment_warning, stale_check
 
 UPGRADED: Final = "upgraded"
@@ -67,7 +67,7 @@ class BulkUpgrade:
             report(await _catching_refusals(run_id, self._upgrade))
 
     async def _upgrade(self, run_id: str) -> UpgradeResult:
-        from graft.use_cases.analysis.stale_steps import StaleSteps, retry_warnings, stale_in_upgrade
+        from graft.use_cases.repairs.stale_steps import StaleSteps, retry_warnings, stale_in_upgrade
 
         view = await self.service.get(run_id)
         if view.status in FINAL:

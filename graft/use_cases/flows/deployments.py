@@ -14,7 +14,7 @@ from attrs import evolve
 
 from graft.api.bundles import BundledFile, create_layout, reads_files, split_base
 from graft.errors import InvalidParams
-from graft.use_cases.analysis.deployment_changes import read_file, read_manifest
+from graft.use_cases.explanations.deployment_changes import read_file, read_manifest
 from graft.usercode.environments.declarations import find_declaration, is_switched_off
 from graft.usercode.environments.flow_base import base_directory
 

@@ -22,7 +22,7 @@ from graft.plan.misspellings import describe_misspellings, find_misspellings_by_
 from graft.plan.types import Type, parse_type
 from graft.reasons import parse_reason
 from graft.statuses import REQUEST_PREFIX
-from graft.use_cases.analysis.outline import plan_nodes, run_nodes
+from graft.use_cases.explanations.outline import plan_nodes, run_nodes
 
 
 class MessageType(NamedTuple):

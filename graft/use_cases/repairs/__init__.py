@@ -1,1 +1,1 @@
-"""Retries, upgrades and resolutions of one run."""
+"""Commands that continue a run or reuse its results, and the checks that may refuse them."""

@@ -25,11 +25,11 @@ from graft.plan.migration import align_plan
 from graft.plan.placement import with_executor
 from graft.platform.files import read_file
 from graft.reasons import parse_reason
-from graft.use_cases.analysis.changes import MAX_FLOWS, bundled_files, changed_flow
-from graft.use_cases.analysis.exclusions import as_selected
-from graft.use_cases.analysis.outline import walk_nodes
+from graft.use_cases.explanations.outline import walk_nodes
 from graft.use_cases.flows.loading import compile_flow
 from graft.use_cases.flows.pinning import project_modules
+from graft.use_cases.repairs.changes import MAX_FLOWS, bundled_files, changed_flow
+from graft.use_cases.repairs.exclusions import as_selected
 from graft.usercode.by_value.files import is_by_value
 from graft.usercode.importer import source_of
 from graft.worker.cache.imported_modules import target_modules

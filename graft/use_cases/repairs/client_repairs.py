@@ -25,8 +25,8 @@ async def retry(service: Service, request: Retry, policy: OnStale | None) -> Non
     run = await service.get(request.run_id, brief=True)
     check_generation(run.run_id, run.generation, request.generation)
     if may_be_stale(run) and request.path != "":  # `submit` explains an empty path.
-        from graft.use_cases.analysis.retry_preview import read_for_retry
-        from graft.use_cases.analysis.stale_steps import stale_in_retry
+        from graft.use_cases.repairs.retry_preview import read_for_retry
+        from graft.use_cases.repairs.stale_steps import stale_in_retry
         from graft.use_cases.repairs.submission import submit_retry
 
         run = await read_for_retry(service, run.run_id, request.path)
@@ -51,8 +51,8 @@ async def upgrade(service: Service, request: Upgrade, policy: OnStale | None, ge
     check_upgrade_base(run.run_id, run.flow_base, request.base)
     base = request.base or run.flow_base
     if base and not run.app and request.path != "" and (may_be_stale(run) or not is_async(run.plan.root)):
-        from graft.use_cases.analysis.stale_steps import stale_in_upgrade
         from graft.use_cases.flows.deployments import flow_directory
+        from graft.use_cases.repairs.stale_steps import stale_in_upgrade
 
         run = await service.get(run.run_id)
         nodes = list(request.data or ())
@@ -82,6 +82,6 @@ async def check_outputs(service: Service, run_id: str, policy: OnStale | None) -
     with suppress(Denied, UnknownRun):  # The caller may only be allowed to answer.
         run = await service.get(await run_id_of(service, run_id), brief=True)
         if has_local_files(run):
-            from graft.use_cases.analysis.stale_steps import check_approval
+            from graft.use_cases.repairs.stale_steps import check_approval
 
             await check_approval(service, run.run_id, policy)

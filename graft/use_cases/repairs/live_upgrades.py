@@ -17,11 +17,11 @@ from graft.plan.apps import split_app_base
 from graft.plan.calls import is_async
 from graft.service.release_moves import MATCHES_HISTORY
 from graft.statuses import FINAL
-from graft.use_cases.analysis.outline import has_async_flow
-from graft.use_cases.analysis.stale_steps import describe_changes, retry_warnings
-from graft.use_cases.analysis.upgrade_preview import describe_upgrade
+from graft.use_cases.explanations.outline import has_async_flow
 from graft.use_cases.repairs.recovery import check_upgrade, upgrade_run
 from graft.use_cases.repairs.retries import FindStale, Target, read_target
+from graft.use_cases.repairs.stale_steps import describe_changes, retry_warnings
+from graft.use_cases.repairs.upgrade_preview import describe_upgrade
 
 
 @frozen

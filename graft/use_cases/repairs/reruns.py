@@ -13,10 +13,10 @@ from graft.api.runs import RunSummary
 from graft.api.validation import check_generation, check_upgrade_base
 from graft.plan import encode
 from graft.statuses import FINAL
-from graft.use_cases.analysis.retry_preview import read_for_retry, read_plan
-from graft.use_cases.analysis.stale_steps import StaleSteps, stale_in_retry
 from graft.use_cases.operations.run_versions import uses_version
 from graft.use_cases.repairs.retries import FindStale
+from graft.use_cases.repairs.retry_preview import read_for_retry, read_plan
+from graft.use_cases.repairs.stale_steps import StaleSteps, stale_in_retry
 from graft.use_cases.repairs.submission import submit_retry
 
 RerunMode = Literal["failed", "all"]

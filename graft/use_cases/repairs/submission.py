@@ -8,9 +8,9 @@ from graft.api.protocol import Service
 from graft.api.repairs import StaleCheck
 from graft.api.validation import check_generation
 from graft.statuses import FINAL, MANUAL
-from graft.use_cases.analysis.parked import parked_steps
-from graft.use_cases.analysis.retry_preview import check_retry, read_for_retry
-from graft.use_cases.analysis.stale_steps import StaleSteps, stale_in_resume
+from graft.use_cases.repairs.parked import parked_steps
+from graft.use_cases.repairs.retry_preview import check_retry, read_for_retry
+from graft.use_cases.repairs.stale_steps import StaleSteps, stale_in_resume
 
 
 async def submit_retry(service: Service, retry: Retry, stale: StaleSteps, version: Deploy | None = None) -> None:

@@ -1,1 +1,1 @@
-"""The application side of `graft sim` and `graft test`: mocks, sweeps and advice."""
+"""The application side of `graft sim`, `graft test` and `graft replay`: mocks, recordings, sweeps and advice."""

@@ -24,7 +24,7 @@ from graft.sim.flow.world import FlowResult
 from graft.sim.services.proxy import start_proxy, stop_proxy
 from graft.sim.services.servers import names_driver, plain_urls
 from graft.sim.tiers import CORE, choose_tier, make_tier
-from graft.use_cases.analysis.selection import select_targets
+from graft.use_cases.repairs.selection import select_targets
 from graft.use_cases.simulation.app_settings import compile_with_settings
 from graft.use_cases.simulation.other_flows import with_other_flows
 from graft.use_cases.simulation.recorded_mocks import RecordedMocks, apply_mocks

@@ -32,10 +32,10 @@ from graft.sim.flow.sweep import BLOCK, FlowSimulator, FlowSweep, NotReproducibl
 from graft.sim.flow.world import FlowResult, FlowTrial
 from graft.sim.full.protection import Protection, denied_by_kernel, require_confinement, run_unconfined, scratch_root
 from graft.sim.tiers import CORE, FULL, choose_tier, make_tier
-from graft.use_cases.analysis.selection import select_targets
 from graft.use_cases.files import read_text, replace_file
 from graft.use_cases.flows.flow_environments import is_command_line, restart_command
 from graft.use_cases.flows.loading import ALLOW_OUTSIDE
+from graft.use_cases.repairs.selection import select_targets
 from graft.use_cases.simulation.advice import advise, advise_on_run, explain_coverage, explain_errors, explain_finding
 from graft.use_cases.simulation.app_settings import compile_with_settings
 from graft.use_cases.simulation.app_targets import split_app_flow

@@ -30,7 +30,7 @@ from graft.platform.files import MAX_BYTES
 from graft.sim.flow.invariants import planned_steps
 from graft.sim.flow.replay import RunRecording
 from graft.sim.flow.steps import known_name, step_name
-from graft.use_cases.analysis.credentials import is_credential_name, mask_credentials
+from graft.use_cases.explanations.credentials import is_credential_name, mask_credentials
 from graft.use_cases.files import read_text, replace_file
 from graft.worker.secrets import SecretResolver
 

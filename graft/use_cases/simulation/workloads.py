@@ -27,9 +27,9 @@ from graft.sim.capacity import CapacityResult, CapacitySimulation, WorkloadAttem
 from graft.sim.flow.cluster import ClusterSetup
 from graft.sim.flow.replay import RunRecording
 from graft.statuses import FINAL
-from graft.use_cases.analysis.outline import has_async_flow
-from graft.use_cases.analysis.recordings import read_recording
+from graft.use_cases.explanations.outline import has_async_flow
 from graft.use_cases.files import read_text
+from graft.use_cases.simulation.recordings import read_recording
 from graft.utilities.exception_groups import first_error, raise_unwrapped
 from graft.utilities.suggestions import closest
 

@@ -19,11 +19,11 @@ from graft.api.protocol import RunReader, Service
 from graft.errors import Denied, RunConflict
 from graft.service.upgrades import check_approvals, check_async_approvals
 from graft.transport.headers import TOKEN_HEADER, TOKEN_HEADERS
-from graft.use_cases.analysis.outline import has_async_flow
 from graft.use_cases.connections.connection import Notify
 from graft.use_cases.connections.detached_client import open_detached
 from graft.use_cases.connections.location import Location
 from graft.use_cases.connections.shared_reads import SharedReads
+from graft.use_cases.explanations.outline import has_async_flow
 from graft.use_cases.run_environment.checks import changed_variables
 from graft.web.backend import Caller
 from graft.web.backends.overrides import with_overrides

@@ -14,7 +14,7 @@ from graft.api.protocol import RunReader
 from graft.api.spilled_values import limit_to_response, load_json
 from graft.errors import UsageError
 from graft.plan.tags import TAG, Body, displayed, has_tags, map_children, may_hold_tags, tag_body
-from graft.use_cases.analysis.inspection.tree import OutlineTree
+from graft.use_cases.explanations.inspection.tree import OutlineTree
 from graft.values.tables.protocol import TABLE_CODECS
 
 

@@ -7,7 +7,7 @@ from attrs import frozen
 from graft.api.params import ParamView, param_view
 from graft.api.protocol import RunReader
 from graft.plan.actions import WaitAction
-from graft.use_cases.analysis.outline import plan_path, run_nodes
+from graft.use_cases.explanations.outline import plan_path, run_nodes
 from graft.web.problems import not_found
 from graft.web.routing import Route
 

@@ -12,7 +12,7 @@ from graft.api.live_runs import find_live, live_among
 from graft.api.protocol import RunReader
 from graft.api.run_query import comparison
 from graft.api.runs import AWAITS_WORKER
-from graft.use_cases.analysis.health import describe_missing_workers
+from graft.use_cases.explanations.health import describe_missing_workers
 from graft.web.records import Cursor, Limit, paginate
 from graft.web.routing import Route
 

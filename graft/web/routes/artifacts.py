@@ -9,7 +9,7 @@ from attrs import frozen
 
 from graft.api.protocol import RunReader
 from graft.api.runs import ArtifactView, is_in_step
-from graft.use_cases.analysis.inspection.tree import read_shape
+from graft.use_cases.explanations.inspection.tree import read_shape
 from graft.web.previews.converter import Blob
 from graft.web.previews.files import HEAD_BYTES, ArtifactPreview, preview_file
 from graft.web.problems import not_found

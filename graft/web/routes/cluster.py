@@ -9,7 +9,7 @@ from attrs import frozen
 from graft.api.membership import ClusterStatus, MemberView, RegionReport
 from graft.api.resources import ResourceView
 from graft.errors import NoQuorum
-from graft.use_cases.analysis.inspection.records import build_from
+from graft.use_cases.explanations.inspection.records import build_from
 from graft.web.routing import Call, Route
 
 

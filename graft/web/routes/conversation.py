@@ -7,7 +7,7 @@ from typing import Annotated
 from msgspec import Meta
 
 from graft.api.protocol import RunReader
-from graft.use_cases.analysis.inspection.conversation import ConversationPage, read_conversation
+from graft.use_cases.explanations.inspection.conversation import ConversationPage, read_conversation
 from graft.web.records import Cursor, decode_cursor, encode_cursor
 from graft.web.routing import Route
 

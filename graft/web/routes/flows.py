@@ -16,9 +16,9 @@ from graft.api.validation import validate_alias
 from graft.errors import UnknownFlow
 from graft.plan.start_context import TRACEPARENT, TRACESTATE
 from graft.service.backfill_limits import max_runs_per_key
-from graft.use_cases.analysis.deployment_changes import FlowSource, VersionChange, read_source, version_changes
-from graft.use_cases.analysis.file_diffs import FileDiff, diff_file
-from graft.use_cases.analysis.health import KnownFlow, known_flow, known_flows
+from graft.use_cases.explanations.deployment_changes import FlowSource, VersionChange, read_source, version_changes
+from graft.use_cases.explanations.file_diffs import FileDiff, diff_file
+from graft.use_cases.explanations.health import KnownFlow, known_flow, known_flows
 from graft.web.records import Cursor, Limit, RunRow, StartedRun, paginate, run_row
 from graft.web.routing import Call, Route
 

@@ -16,7 +16,7 @@ from graft.plan.actions import WaitAction
 from graft.plan.tags import displayed
 from graft.reasons import parse_reason
 from graft.statuses import FINAL
-from graft.use_cases.analysis.outline import node_at, run_nodes
+from graft.use_cases.explanations.outline import node_at, run_nodes
 from graft.web.records import Cursor, Limit, paginate
 from graft.web.routing import Route
 

@@ -26,9 +26,9 @@ from graft.api.protocol import RunReader
 from graft.errors import UsageError
 from graft.platform.wall_clock import now_ms
 from graft.statuses import FINAL, STATUSES
-from graft.use_cases.analysis.inspection.agent_steps import has_conversation
-from graft.use_cases.analysis.inspection.flows import read_grid, read_trends
-from graft.use_cases.analysis.inspection.records import (
+from graft.use_cases.explanations.inspection.agent_steps import has_conversation
+from graft.use_cases.explanations.inspection.flows import read_grid, read_trends
+from graft.use_cases.explanations.inspection.records import (
     EventList,
     Explanation,
     FlowGrid,
@@ -41,10 +41,10 @@ from graft.use_cases.analysis.inspection.records import (
     StepDetail,
     Timeline,
 )
-from graft.use_cases.analysis.inspection.runs import run_detail, run_graph
-from graft.use_cases.analysis.inspection.steps import read_items, read_step
-from graft.use_cases.analysis.inspection.timeline import read_explanation, read_timeline
-from graft.use_cases.analysis.inspection.tree import read_shape
+from graft.use_cases.explanations.inspection.runs import run_detail, run_graph
+from graft.use_cases.explanations.inspection.steps import read_items, read_step
+from graft.use_cases.explanations.inspection.timeline import read_explanation, read_timeline
+from graft.use_cases.explanations.inspection.tree import read_shape
 from graft.use_cases.operations.run_versions import read_versions
 from graft.use_cases.repairs.live_upgrades import is_upgradable
 from graft.web.live import EVENT_STREAM, Coalescer, Update, event_stream, message

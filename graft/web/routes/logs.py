@@ -14,9 +14,9 @@ from graft.api.protocol import RunReader
 from graft.api.runs import is_in_step
 from graft.errors import UsageError
 from graft.statuses import FINAL
-from graft.use_cases.analysis.inspection.logs import START, read_log_page, search_logs
-from graft.use_cases.analysis.inspection.records import LogMatches, LogPage
-from graft.use_cases.analysis.inspection.tree import read_shape
+from graft.use_cases.explanations.inspection.logs import START, read_log_page, search_logs
+from graft.use_cases.explanations.inspection.records import LogMatches, LogPage
+from graft.use_cases.explanations.inspection.tree import read_shape
 from graft.web.live import EVENT_STREAM, Update, event_stream, message
 from graft.web.records import Cursor, Limit
 from graft.web.responses import BINARY, download

@@ -17,7 +17,7 @@ from graft.api.runs import InboxItem, RunSummary
 from graft.plan.hooks import flow_of
 from graft.platform.wall_clock import now_ms
 from graft.statuses import INTERRUPTED
-from graft.use_cases.analysis.health import (
+from graft.use_cases.explanations.health import (
     GRACE_MS,
     MAX_COUNTED_FAILURES,
     SCANNED_RUNS,

@@ -12,8 +12,6 @@ from graft.api.deployments import MAX_VERSION_NUMBER
 from graft.api.protocol import RunReader, Service
 from graft.api.repairs import StaleCheck, check_question
 from graft.errors import GraftError
-from graft.use_cases.analysis.retry_preview import RetryPreview, read_for_retry
-from graft.use_cases.analysis.run_filter import combine_filters, ended_before_filter
 from graft.use_cases.bulk.actions import retry_action
 from graft.use_cases.bulk.runner import (
     DONE,
@@ -24,7 +22,9 @@ from graft.use_cases.bulk.runner import (
     RunResult,
     select_runs,
 )
+from graft.use_cases.explanations.run_filter import combine_filters, ended_before_filter
 from graft.use_cases.repairs.retries import FindStale, find_target, preview_on_version, retry_on_version
+from graft.use_cases.repairs.retry_preview import RetryPreview, read_for_retry
 from graft.web.problems import to_problem
 from graft.web.records import Cursor, decode_cursor, encode_cursor
 from graft.web.routes.operations import (

@@ -17,7 +17,7 @@ from graft.api.run_query import IS_PARKED, RunPage, RunQuery, comparison
 from graft.errors import UnknownRun, UsageError
 from graft.platform.wall_clock import now_ms
 from graft.statuses import FINAL
-from graft.use_cases.analysis.run_filter import (
+from graft.use_cases.explanations.run_filter import (
     RunOrder,
     combine_filters,
     parse_filter,

@@ -1,7 +1,7 @@
 """The *footprint* of a step: the digests of the files that it is known to have read and written.
 
 A worker records it with the step's outcome (`footprint_recorder`), the engine stores it as opaque bytes, and a command
-that is about to reuse the result compares it with the current files (`graft.use_cases.analysis.changed_files`).
+that is about to reuse the result compares it with the current files (`graft.use_cases.repairs.changed_files`).
 
 ==========  =====================================================================================================
 kind        meaning

@@ -8,7 +8,7 @@ import pytest
 from graft.errors import UsageError
 from graft.plan.tags import TAG
 from graft.testing import simulate
-from graft.use_cases.analysis.credentials import mask_credentials
+from graft.use_cases.explanations.credentials import mask_credentials
 
 BATCH = """
 name = "batch"

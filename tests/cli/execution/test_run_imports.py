@@ -13,7 +13,7 @@ UNUSED = {
     "graft.api.deployments",
     "graft.api.inspection",
     "graft.api.resources",
-    "graft.use_cases.analysis.retry_preview",
+    "graft.use_cases.repairs.retry_preview",
     "graft.worker.hosts.wire",
     "graft.worker.pools.ownership",
     "grpclib",

@@ -15,10 +15,10 @@ from graft.api.runs import RunView, StepView
 from graft.cli.render.explanations import MAX_LINKS, MAX_STEPS, run_explanation_lines
 from graft.plan import Block, Catch, ErrorRecord, Node
 from graft.plan.undo_blocks import undo_paths
-from graft.use_cases.analysis.causes import Cause, find_causes, upstream_causes
-from graft.use_cases.analysis.explanation import explain_run
-from graft.use_cases.analysis.run_tree import RunTree
-from graft.use_cases.analysis.time_spent import ACTIVITIES
+from graft.use_cases.explanations.causes import Cause, find_causes, upstream_causes
+from graft.use_cases.explanations.explanation import explain_run
+from graft.use_cases.explanations.run_tree import RunTree
+from graft.use_cases.explanations.time_spent import ACTIVITIES
 from tests.support.commands import Graft
 from tests.support.plans import START, History, error, group, mapped, plan_of, run_of, step, task
 from tests.support.terminals import Program

@@ -16,7 +16,7 @@ from graft.api.starts import Start
 from graft.member.embedded.engine import open_embedded
 from graft.sim.flow.replay import RecordedAttempt, RunRecording
 from graft.sim.flow.steps import failed
-from graft.use_cases.analysis.recordings import read_recording
+from graft.use_cases.simulation.recordings import read_recording
 from graft_dsl import compile_text
 from tests.support.commands import CommandResult, Graft
 from tests.support.waiting import until

@@ -17,7 +17,7 @@ from graft.api.starts import Start
 from graft.member.embedded.engine import open_embedded
 from graft.service.runs import Runs
 from graft.sim.flow.replay import RecordedAttempt, RunRecording
-from graft.use_cases.analysis.recordings import read_recording
+from graft.use_cases.simulation.recordings import read_recording
 from graft.worker.assignment import Outcome
 from graft_dsl import compile_text
 from tests.support.commands import Graft

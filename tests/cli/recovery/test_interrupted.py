@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from graft.cli.render.explanations import run_explanation_lines, step_explanation_lines
 from graft.cli.render.step_details import step_lines
-from graft.use_cases.analysis.causes import find_causes
-from graft.use_cases.analysis.explanation import StepExplanation, explain_run
-from graft.use_cases.analysis.run_tree import RunTree
-from graft.use_cases.analysis.step_details import StepDetails
+from graft.use_cases.explanations.causes import find_causes
+from graft.use_cases.explanations.explanation import StepExplanation, explain_run
+from graft.use_cases.explanations.run_tree import RunTree
+from graft.use_cases.explanations.step_details import StepDetails
 from graft.use_cases.operations.runs import describe_resume
 from tests.support.plans import mapped, plan_of, run_of, step, task
 

@@ -6,7 +6,7 @@ import signal
 import pytest
 
 from graft.platform import LINUX
-from graft.use_cases.analysis import changed_files
+from graft.use_cases.repairs import changed_files
 from tests.support.freezing import frozen_tree
 from tests.support.terminals import Program, graft_process
 from tests.support.waiting import until_sync

@@ -10,7 +10,7 @@ from attrs import evolve
 from graft.engine.registries.quotas import active_runs
 from graft.errors import Denied, RunConflict, UnknownRun
 from graft.member.server.process import open_member_process
-from graft.use_cases.analysis.audit import Verifier, export_lines, latest_entries
+from graft.use_cases.cluster.audit import Verifier, export_lines, latest_entries
 from graft.web.member import open_member_web
 from graft_dsl import compile_text
 from tests.member.server.harness import Field

@@ -12,7 +12,7 @@ from graft.errors import UnknownRun
 from graft.member.server.process import open_member_process
 from graft.observability.audit import CALLED, AuditRecord
 from graft.service.audit.chains import chain_of
-from graft.use_cases.analysis.audit import Verifier, export_lines, latest_entries
+from graft.use_cases.cluster.audit import Verifier, export_lines, latest_entries
 from graft.web.member import open_member_web
 from graft_dsl import compile_text
 from tests.member.server.harness import Field

@@ -5,7 +5,7 @@ import trio
 
 from graft import formatting
 from graft.cli.render.run_details import extra_fields
-from graft.use_cases.analysis.explanation import explain_step
+from graft.use_cases.explanations.explanation import explain_step
 from graft_dsl import compile_text
 from tests.member.server.harness import Field
 from tests.member.server.test_endpoints import get, numbers

@@ -14,8 +14,8 @@ from graft.plan.deployment import DeclaredSchedule
 from graft.service.local import LocalService
 from graft.service.maintenance.blob_collector import filter_referenced
 from graft.service.queries.history import open_history
-from graft.use_cases.analysis.deployment_changes import read_source
 from graft.use_cases.connections.stored_runs import StoredRuns
+from graft.use_cases.explanations.deployment_changes import read_source
 from graft_dsl import compile_file
 from tests.member.server.harness import Field
 from tests.support.servers import open_engine

@@ -8,7 +8,7 @@ from textwrap import dedent
 import pytest
 
 from graft.dispatch import run_directories
-from graft.use_cases.analysis.explanation import explain_step
+from graft.use_cases.explanations.explanation import explain_step
 from graft.worker.hosts import groups, pool
 from graft_dsl import compile_file
 from tests.member.server.harness import Field

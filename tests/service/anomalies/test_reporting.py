@@ -10,7 +10,7 @@ from graft.service import anomalies
 from graft.service.anomalies import AnomalyCounter, AnomalyHooks, unassessed_runs
 from graft.service.local import LocalService
 from graft.service.maintenance.sweeper import Sweeper
-from graft.use_cases.analysis.assessments import fetch_assessment
+from graft.use_cases.explanations.assessments import fetch_assessment
 from graft.worker.hosts.caller import CallerEnvironment
 from tests.member.cluster.members import open_cluster
 from tests.service.anomalies.member import STEP

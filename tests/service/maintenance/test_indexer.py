@@ -17,7 +17,7 @@ from graft.service.maintenance import indexer as indexing
 from graft.service.maintenance.indexer import Indexer
 from graft.service.queries.history import RunReader, open_history
 from graft.service.queries.run_index import DIRECTORY, FILE, IndexedRun, RunIndex, compact_index
-from graft.use_cases.analysis.run_filter import parse_filter
+from graft.use_cases.explanations.run_filter import parse_filter
 from graft_dsl import compile_text
 from tests.member.cluster.members import open_cluster
 from tests.support.steady_clock import steady_clock  # noqa: F401

@@ -18,8 +18,8 @@ from graft.member.server.monitoring.flow_metrics import FlowMetrics
 from graft.observability.instruments import Registry
 from graft.service.anomalies import AnomalyCounter
 from graft.service.queries import history
-from graft.use_cases.analysis.run_filter import parse_filter
 from graft.use_cases.cooperation.related_runs import resume_related
+from graft.use_cases.explanations.run_filter import parse_filter
 from graft.web.routing import all_routes
 from tests.apps.fake_workers import FakeWorkers
 from tests.support.operation_counts import assert_bounded, count_operations
@@ -41,7 +41,7 @@ FLOWS = {
 # The limits of reads are lowered, so that the small backlog already exceeds them.
 LIMITS = (
     "api.live_runs.FEW_RUNS",
-    "use_cases.analysis.health.SCANNED_RUNS",
+    "use_cases.explanations.health.SCANNED_RUNS",
     "engine.driver.state.view.MAX_PAGE",
     "service.maintenance.indexer.MIN_RUNS",
     "service.queries.anomalies.assessor.MAX_SCANNED_RUNS",

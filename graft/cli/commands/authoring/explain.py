@@ -19,7 +19,9 @@ from graft.cli.render.styles import print_lines
 from graft.cli.render.terminal import Paint, is_terminal, out, out_json
 from graft.errors import UnknownRun, UsageError
 from graft.platform.wall_clock import now_ms
-from graft.use_cases.analysis.explanation import (
+from graft.use_cases.connections.data_directory import find_step
+from graft.use_cases.connections.location import Location
+from graft.use_cases.explanations.explanation import (
     RunExplanation,
     StepExplanation,
     explain_run,
@@ -27,8 +29,6 @@ from graft.use_cases.analysis.explanation import (
     read_awaited,
     read_progress,
 )
-from graft.use_cases.connections.data_directory import find_step
-from graft.use_cases.connections.location import Location
 from graft.use_cases.operations.runs import find_target
 
 CODE = re.compile(r"[Gg][Rr]\d+")

@@ -16,8 +16,8 @@ from graft.plan import Plan
 from graft.plan.calls import is_async
 from graft.plan.partial_runs import whole_flow
 from graft.plan.validators import without_validators
-from graft.use_cases.analysis.run_tree import render_run
 from graft.use_cases.connections.location import Location
+from graft.use_cases.explanations.run_tree import render_run
 from graft.use_cases.files import replace_file
 from graft.use_cases.flows.loading import compile_flow
 from graft.use_cases.operations.runs import find_run

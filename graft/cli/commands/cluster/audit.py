@@ -21,7 +21,7 @@ from graft.cli.render.terminal import note, out, out_json
 from graft.engine.records import CHAINS
 from graft.errors import UsageError
 from graft.observability.audit import EVENTS, OUTCOMES
-from graft.use_cases.analysis.audit import Entry, Head, Verifier, export_lines, latest_entries, parse_checkpoint
+from graft.use_cases.cluster.audit import Entry, Head, Verifier, export_lines, latest_entries, parse_checkpoint
 from graft.use_cases.connections.location import Location
 
 HEAD: Final = ("TIME", "USER", "NAMESPACE", "OUTCOME", "EVENT")

@@ -165,8 +165,8 @@ async def _send(
 ) -> str:
     """Submit an operation, and return the id of its run. With `start`, that is never a prefix."""
     from graft.api.deployed_flows import submit_with_start
-    from graft.use_cases.analysis.rewind_warnings import warning_if_resent
     from graft.use_cases.operations.messages import refuse_misspelled_keys
+    from graft.use_cases.repairs.rewind_warnings import warning_if_resent
 
     def report_wait(run_id: str) -> None:
         note(f"run {run_id} has closed the signal {operation.name}: waiting for it to finish, to start the next run")

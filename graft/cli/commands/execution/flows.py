@@ -30,10 +30,10 @@ from graft.cli.render.table import print_table
 from graft.cli.render.terminal import note, out, out_json, warn
 from graft.errors import UsageError
 from graft.formatting import join_names
-from graft.use_cases.analysis.deployment_changes import read_source, replacement_warnings, version_changes
-from graft.use_cases.analysis.health import flow_failures
 from graft.use_cases.connections.location import Location
 from graft.use_cases.connections.stored_runs import query_deliveries
+from graft.use_cases.explanations.deployment_changes import read_source, replacement_warnings, version_changes
+from graft.use_cases.explanations.health import flow_failures
 
 VERSION = click.IntRange(1, MAX_VERSION_NUMBER)
 SCHEDULER_HINT = "start one with `graft deploy FLOW --detach` or `graft serve`"

@@ -126,7 +126,7 @@ async def _follow_started(
 
 async def _preview(source: RunReader, run: str | None, policy: OnStale | None, location: Location) -> None:
     """Describe a resume, and raise the error with which it would be refused."""
-    from graft.use_cases.analysis.stale_steps import describe_changes, retry_warnings, stale_in_resume
+    from graft.use_cases.repairs.stale_steps import describe_changes, retry_warnings, stale_in_resume
     from graft.use_cases.run_environment.checks import preview_warnings, stale_check
 
     view = await source.get(await choose_run_to_resume(source, run, note))
@@ -324,7 +324,7 @@ def _retry_matching(
 
 
 def _print_warnings(retry: PreparedRetry, flags: str) -> None:
-    from graft.use_cases.analysis.stale_steps import retry_warnings
+    from graft.use_cases.repairs.stale_steps import retry_warnings
 
     for text in retry_warnings(retry.stale.kept, retry.run_id, flags):
         warn(text)

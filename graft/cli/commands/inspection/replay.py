@@ -30,13 +30,13 @@ from graft.formatting import timestamp
 from graft.service.maintenance.log_replay import LogReplay, replay_log
 from graft.sim.flow.replay import Breakpoint, RunRecording, RunReplayer
 from graft.storage.reader import open_reader
-from graft.use_cases.analysis.outline import has_async_flow
-from graft.use_cases.analysis.recordings import read_recording
-from graft.use_cases.analysis.replay_diff import Comparison, compare
-from graft.use_cases.analysis.replay_edits import parse_edit, resolve_step_name
 from graft.use_cases.connections.data_directory import require_data_directory
 from graft.use_cases.connections.location import Location
+from graft.use_cases.explanations.outline import has_async_flow
 from graft.use_cases.operations.runs import find_run
+from graft.use_cases.simulation.recordings import read_recording
+from graft.use_cases.simulation.replay_diff import Comparison, compare
+from graft.use_cases.simulation.replay_edits import parse_edit, resolve_step_name
 
 
 @click.command("replay")

@@ -28,14 +28,14 @@ from graft.errors import UsageError
 from graft.formatting import join_names
 from graft.platform.wall_clock import now_ms
 from graft.statuses import MANUAL
-from graft.use_cases.analysis.run_filter import (
+from graft.use_cases.connections.location import Location
+from graft.use_cases.explanations.run_filter import (
     RunOrder,
     blocked_runs_filter,
     combine_filters,
     sort_key,
     waiting_reasons,
 )
-from graft.use_cases.connections.location import Location
 
 
 @click.command(

@@ -21,11 +21,11 @@ from graft.cli.render.styles import print_lines
 from graft.cli.render.terminal import out_json, supports_unicode, warn
 from graft.platform.wall_clock import now_ms
 from graft.statuses import FINAL
-from graft.use_cases.analysis.assessments import assessment_fields, fetch_assessment
-from graft.use_cases.analysis.outline import node_at, run_nodes
-from graft.use_cases.analysis.step_details import StepDetails, fetch_step_details
 from graft.use_cases.connections.data_directory import find_step
 from graft.use_cases.connections.location import Location
+from graft.use_cases.explanations.assessments import assessment_fields, fetch_assessment
+from graft.use_cases.explanations.outline import node_at, run_nodes
+from graft.use_cases.explanations.step_details import StepDetails, fetch_step_details
 from graft.use_cases.operations.runs import find_target
 
 

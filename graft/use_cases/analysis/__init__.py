@@ -1,1 +1,0 @@
-"""Explanations, diffs and previews of runs and plans, computed as data for any front end."""

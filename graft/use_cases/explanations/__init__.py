@@ -1,0 +1,1 @@
+"""Explanations and diffs of runs and plans, computed as data for any front end."""
