@@ -116,6 +116,7 @@ PEER: Final = "run: "  # followed by the id of the run that the step waits for
 REQUEST_PREFIX: Final = "request:"  # of the signal name and of the answer id of a request
 PARTLY_UNDONE: Final = "partly_undone"  # a replaced map item was undone, and the undo step runs again
 NO_ANSWER: Final = "nobody answered in time"
+ITEM_EXPIRED: Final = "an approval timed out"  # of a map of approvals that has succeeded nevertheless
 AWAITING: Final = "awaiting "  # followed by the source lines at which an async flow's function is suspended
 CANCELLED_BY_FLOW: Final = "cancelled by its flow"
 RESTARTED: Final = "restarted with an empty history"

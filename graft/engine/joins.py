@@ -10,15 +10,17 @@ from graft.engine.records import Step
 from graft.engine.scheduler import ranking
 from graft.plan.blocking import NO_BLOCKERS, UNHANDLED, Blockers, is_approval, of_expired_wait
 from graft.plan.joins import DEFAULT_JOIN, READY, RULES
-from graft.statuses import NEED_FAILED, NEED_UNANSWERED, NO_ANSWER
+from graft.statuses import ITEM_EXPIRED, NEED_FAILED, NEED_UNANSWERED, NO_ANSWER
 
 
-def count_edge(target: Step, ended: Step, kind: int) -> None:
-    """Count the edge from a finished step."""
+def count_edge(graph: BlockGraph, target: Step, ended: Step, kind: int) -> None:
+    """Count the edge from a finished step. A map of approvals with an expired item succeeds only for its readers."""
     if kind == AFTER:
         target.afters += 1
     elif kind == CATCH:
         target.catches += 1
+    elif ended.reason == ITEM_EXPIRED and not _reads_wait(graph, target, ended):
+        target.skipped += 1
     elif ended.status == "succeeded":
         if ended.output_bytes or target.input_bytes:  # a retry or an upgrade counts the edges again from zero
             target.input_bytes = ranking.combine(target.input_bytes if target.ok else None, ended.output_bytes)
@@ -34,8 +36,8 @@ def pass_blockers(graph: BlockGraph, target: Step, ended: Step, handler: int | N
     passed = ended.blockers or NO_BLOCKERS
     if graph.catches[target.ordinal]:  # Nothing blocks a `catch` target, but it may follow another.
         passed = passed.after_start()
-    elif ended.status == "skipped" and ended.reason == NO_ANSWER:
-        is_read = ended.ordinal in graph.read_waits.get(target.ordinal, ())
+    elif (ended.status == "skipped" and ended.reason == NO_ANSWER) or ended.reason == ITEM_EXPIRED:
+        is_read = _reads_wait(graph, target, ended)
         expiry = of_expired_wait(ended.ordinal, is_read=is_read, is_approval=is_approval(graph.nodes[ended.ordinal]))
         passed = passed.merged(expiry)
     elif ended.status not in ("succeeded", "skipped"):
@@ -45,6 +47,10 @@ def pass_blockers(graph: BlockGraph, target: Step, ended: Step, handler: int | N
             passed = passed.merged(Blockers(direct=(UNHANDLED if handler is None else handler,)))
     if passed != NO_BLOCKERS:
         target.blockers = passed.merged(target.blockers or NO_BLOCKERS)
+
+
+def _reads_wait(graph: BlockGraph, reader: Step, wait: Step) -> bool:
+    return wait.ordinal in graph.read_waits.get(reader.ordinal, ())
 
 
 def start_handler(graph: BlockGraph, handler: Step) -> None:

@@ -101,6 +101,7 @@ from graft.engine.registries import aliases, carried_files, triggers
 from graft.engine.replay_rules import (
     CONTAINED_ERROR_RULES,
     ERROR_TYPE_RULES,
+    EXPIRED_ITEM_RULES,
     FINALLY_DEADLINE_RULES,
     FINALLY_HANDLER_RULES,
     HANDLER_ORDER_RULES,
@@ -113,6 +114,7 @@ from graft.engine.scheduler import concurrency, fairness, key_rates, ranking, sh
 from graft.engine.scheduler.concurrency_keys import run_owner
 from graft.engine.state import State
 from graft.plan import ErrorRecord, Node
+from graft.plan.blocking import is_approval
 from graft.plan.calls import is_function
 from graft.plan.computed_limits import MAX_PARALLEL
 from graft.plan.hooks import ANOMALY_EVENT
@@ -125,7 +127,9 @@ from graft.statuses import (
     FINAL,
     FINALLY_FAILED,
     FINALLY_TIMEOUT,
+    ITEM_EXPIRED,
     LOST_RACE,
+    NO_ANSWER,
     NOT_SELECTED,
     NOTHING_CAUGHT,
     TIMEOUT,
@@ -355,6 +359,8 @@ def _item_finished(s: State, scope: Scope, step: Step) -> None:
                 fail(s, scope, "failed", describe_failed_items(scope))
                 return
             deferred_failures.defer(s, scope, describe_failed_items(scope))
+    elif step.reason == NO_ANSWER and is_approval(s.node_of(step)) and s.meta.rules >= EXPIRED_ITEM_RULES:
+        scope.reason = ITEM_EXPIRED  # The map's step ends with this reason, by which it blocks its dependents.
     fill_map(s, scope)
 
 
@@ -460,7 +466,7 @@ def notify(s: State, scope: Scope, step: Step, caught: int | None = None) -> Non
     for ordinal, kind in graph.successors[step.ordinal]:
         target = s.step_in(scope, ordinal) or steps.create(s, scope, ordinal)
         s.edit(target)
-        joins.count_edge(target, step, kind)
+        joins.count_edge(graph, target, step, kind)
         if target.status != "pending":
             continue
         if is_strict and kind != AFTER:

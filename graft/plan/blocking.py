@@ -76,19 +76,25 @@ def is_approval(node: Node) -> bool:
 
 
 def may_expire(node: Node) -> bool:
-    """Return whether a node is a wait that its timeout skips."""
-    return isinstance(node.action, WaitAction) and node.action.on_timeout == "skip" and node.for_each is None
+    """Return whether a node is a wait that its timeout skips. Expired items of a map of signals are optional."""
+    is_skipped = isinstance(node.action, WaitAction) and node.action.on_timeout == "skip"
+    return is_skipped and (node.for_each is None or is_approval(node))
+
+
+def _outcome_variables(wait: Node) -> set[str]:
+    """Return the variables that show whether a wait has expired. The status of a map does not."""
+    return {f"{wait.name}.out"} if wait.for_each is not None else {f"{wait.name}.out", f"{wait.name}.status"}
 
 
 def read_waits(plan: Plan, block: Block, numbers: Mapping[str, int]) -> dict[int, tuple[int, ...]]:
-    """Return, for each node that has any, the waits that may expire and whose `out` or `status` it reads."""
+    """Return, for each node that has any, the waits that may expire and whose outcome it reads."""
     nodes = (*block.nodes, *block.finals)
-    waits = {node.name for node in nodes if may_expire(node)}
+    waits = {node.name: _outcome_variables(node) for node in nodes if may_expire(node)}
     found = {}
     for node in nodes if waits else ():
-        sources = sorted(waits.intersection((*node.needs, *node.after)))
+        sources = sorted(waits.keys() & {*node.needs, *node.after})
         variables = names_read(plan, node) if sources else set()
-        if read := tuple(numbers[name] for name in sources if {f"{name}.out", f"{name}.status"} & variables):
+        if read := tuple(numbers[name] for name in sources if waits[name] & variables):
             found[numbers[node.name]] = read
     return found
 

@@ -4,11 +4,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from graft.engine.records import NONE
 from graft.errors import Denied
 from graft.plan import Catch, Node
 from graft.service.upgrades import check_approvals
 from graft_dsl import compile_text
-from tests.support.engines import RunAction, flow, task
+from tests.support.engines import EngineHarness, RunAction, flow, task
 
 
 def running(driven):
@@ -82,6 +83,7 @@ BOTH = 'needs = ["stage", "build"]'
         (CAUGHT, BOTH, BOTH + ', join = "all_done"', True),
         (CAUGHT, BOTH, 'needs = ["stage", "build", "alert"]', True),
         (EXPIRES, BOTH, BOTH + ', stdin = "${ ok.status }"', True),
+        (EXPIRES + ", for_each = [1, 2]", BOTH, BOTH + ', stdin = "${ json(ok.out) }"', True),
         (CAUGHT, BOTH, BOTH + ', timeout = "1h"', False),
     ],
 )
@@ -93,3 +95,62 @@ def test_an_upgrade_may_not_unblock_a_step_behind_a_restricted_approval(gate, be
             check_approvals(view, new, "bob", frozenset())
     else:
         check_approvals(view, new, "bob", frozenset())
+
+
+def run_reviews(wait, deploy, *, answers, **registration):
+    """Run a map of two waits, of which `answers` get one in time. Return the steps that start behind it."""
+    source = f"""
+    [nodes]
+    review = {{ for_each = ["a", "b"], wait = "{wait}", {EXPIRES} }}
+    build  = {{ run = "true" }}
+    deploy = {{ run = "true", {deploy} }}
+    notify = {{ needs = ["build", "deploy"], run = "true" }}
+    """
+    driven = EngineHarness()
+    driven.register(**registration)
+    driven.start(compile_text(source).plan)
+    driven.settle(driven.key("build"))
+    driven.items(driven.decides[0], 2)
+    while driven.decides:
+        driven.decide(driven.decides[0], "wait")
+    for item in range(answers):
+        driven.answer((1, 1, item), f"answer-{item}")
+    driven.reload()
+    driven.timers(86_400_000)
+    started = []
+    while driven.decides or driven.attempts:
+        if driven.decides:
+            effect = driven.decides[0]
+            driven.decide(effect, "outputs" if effect.key[2] == NONE else "go", data=b"{}")
+        else:
+            started += running(driven)
+            driven.settle(min(driven.attempts))
+    assert driven.ended == {"r": "succeeded"}
+    return started
+
+
+NEEDS = 'needs = ["review", "build"]'
+
+
+@pytest.mark.parametrize(
+    ("wait", "deploy", "answers", "is_blocked"),
+    [
+        ("approval", NEEDS, 0, True),
+        ("approval", NEEDS, 1, True),
+        ("approval", NEEDS + ', join = "all_succeeded"', 1, True),
+        ("approval", NEEDS + ', stdin = "${ review.status }"', 1, True),
+        ("approval", NEEDS, 2, False),
+        ("approval", 'stdin = "${ json(review.out) }"', 1, False),
+        ("approval", NEEDS + ', join = "all_done"', 0, False),
+        ("signal", NEEDS, 0, False),
+    ],
+)
+def test_an_expired_item_of_a_mapped_approval_blocks_the_steps_that_do_not_read_it(wait, deploy, answers, is_blocked):
+    started = run_reviews(wait, deploy, answers=answers)
+    assert ("deploy" in started) != is_blocked
+    if "all_succeeded" not in deploy:
+        assert ("notify" in started) != is_blocked
+
+
+def test_an_expired_item_blocks_nothing_under_earlier_rules():
+    assert run_reviews("approval", NEEDS, answers=0, rules=16) == ["deploy", "notify"]

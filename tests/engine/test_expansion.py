@@ -214,3 +214,51 @@ def test_retry_runs_the_key_of_a_failed_step_but_no_skipped_duplicate() -> None:
     driven.retry()
     assert crawl(driven, {"b": []}) == ["b"]
     assert driven.ended == {"r": "succeeded"}
+
+
+def fail_after_a_shared_key(**registration: int) -> EngineHarness:
+    """Add `left` and `right`. Then `left` adds `mail`, which succeeds, and `right` fails."""
+    driven = EngineHarness()
+    driven.register(**registration)
+    driven.start(flow(task("agent", expands=True)))
+    driven.settle(AGENT, adds=visits("left", "right"))
+    driven.settle((1, 1, 0), adds=visits("mail"))
+    driven.settle((1, 2, 0))
+    driven.settle((1, 1, 1), "failed")
+    driven.reload()
+    return driven
+
+
+LINKS = {"home": ["left", "right"], "left": ["mail"], "right": ["mail"], "mail": []}
+
+
+@pytest.mark.parametrize(("rules", "pages"), [(16, ["right", "mail"]), (RULES, ["right"])])
+def test_retry_keeps_the_keys_of_the_steps_that_it_keeps(rules: int, pages: list[str]) -> None:
+    driven = fail_after_a_shared_key(rules=rules)
+    driven.retry()
+    assert (crawl(driven, LINKS), driven.ended) == (pages, {"r": "succeeded"})
+
+
+@pytest.mark.parametrize(
+    ("start", "pages"), [((1, 0), ["left", "right", "mail"]), ((0, 0), ["home", "left", "right", "mail"])]
+)
+def test_retry_frees_the_keys_of_the_steps_that_it_discards(start: tuple[int, int], pages: list[str]) -> None:
+    driven = fail_after_a_shared_key()
+    driven.retry(1, *start)
+    assert (crawl(driven, LINKS), driven.ended) == (pages, {"r": "succeeded"})
+
+
+def test_discarding_a_duplicate_does_not_free_its_key() -> None:
+    driven = fail_after_a_shared_key()
+    driven.retry()
+    crawl(driven, LINKS)
+    driven.retry(1, 1, 1)
+    assert crawl(driven, LINKS) == ["right"]
+
+
+def test_upgrade_of_a_live_run_keeps_its_keys() -> None:
+    driven = start_run()
+    driven.settle(AGENT, adds=visits("left", "right"))
+    driven.settle((1, 1, 0), adds=visits("mail"))
+    assert not driven.upgrade(flow(task("agent", expands=True), task("last", needs=("agent",)))).refused
+    assert crawl(driven, LINKS | {"home": []}).count("mail") == 1

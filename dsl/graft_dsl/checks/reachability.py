@@ -57,8 +57,8 @@ def _incoming_blockers(node: NodeDecl) -> Blockers:
             handlers = [other.index for other in need.handlers]
             unhandled = [UNHANDLED] if need.keys.get("on_failure") == "continue" else []
             incoming = incoming.merged(Blockers(direct=tuple(sorted(unhandled + handlers))))
-        if need.may_expire and not need.is_mapped:
-            is_approval = need.keys.get("wait") == "approval"
+        is_approval = need.keys.get("wait") == "approval"
+        if need.may_expire and (is_approval or not need.is_mapped):
             incoming = incoming.merged(of_expired_wait(need.index, is_read=need in node.reads, is_approval=is_approval))
     return incoming
 

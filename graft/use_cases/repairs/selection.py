@@ -32,7 +32,7 @@ from graft.plan.partial_runs import isolate, names_read, whole_flow
 from graft.plan.placement import required_anchors
 from graft.plan.targets import omitted_nodes, with_targets
 from graft.plan.validators import validated_params, validator_name
-from graft.statuses import BAD, NEED_FAILED, NEED_UNANSWERED, NO_ANSWER, NOT_SELECTED
+from graft.statuses import BAD, ITEM_EXPIRED, NEED_FAILED, NEED_UNANSWERED, NO_ANSWER, NOT_SELECTED
 from graft.use_cases.explanations.outline import downstream_nodes, root_name
 from graft.use_cases.repairs.changed_files import changed_files
 from graft.use_cases.repairs.changes import FileChange, changed_nodes, changed_results
@@ -319,7 +319,8 @@ def _check_not_blocked(earlier: RunView, plan: Plan, chosen: set[str], required:
         if node.name not in chosen or has_joined or node.join in ("all_done", "any_failed"):
             continue
         for need in sorted(required.intersection(node.needs)):
-            is_unanswered = reasons[need] == NO_ANSWER and numbers[need] not in reads.get(numbers[node.name], ())
+            is_read = numbers[need] in reads.get(numbers[node.name], ())
+            is_unanswered = reasons[need] in (NO_ANSWER, ITEM_EXPIRED) and not is_read
             if reasons[need] in (NEED_FAILED, NEED_UNANSWERED) or (
                 is_unanswered and may_expire(_node(plan.root, need))
             ):

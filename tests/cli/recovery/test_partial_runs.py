@@ -103,6 +103,7 @@ def test_a_node_that_a_failure_has_blocked_does_not_count_as_skipped(graft, writ
         ('run = "false", on_failure = "continue"', ["verify", "scan"], 2),
         ('wait = "approval", timeout = "1ms", on_timeout = "skip"', ["verify", "scan"], 2),
         ('wait = "approval", timeout = "1ms", on_timeout = "skip"', ["backup", "scan"], 2),
+        ('wait = "approval", timeout = "1ms", on_timeout = "skip", for_each = [1]', ["backup", "scan"], 2),
         ('run = "true", when = "run.id == \'never\'"', ["verify", "scan"], 0),
     ],
 )
