@@ -20,6 +20,8 @@ import attrs
 from attrs import frozen
 from google.protobuf.message import Message
 
+from graft.utilities.type_hints import strict_hints
+
 SCALARS: Final = {str: "string", int: "uint64", float: "double", bool: "bool", bytes: "bytes"}
 
 Convert = Callable[[Any], Any]
@@ -59,7 +61,7 @@ class Codec:
 
     def shapes(self, record: type) -> tuple[tuple[str, Shape], ...]:
         """Return the name and shape of each field. Raises TypeError for an unsupported type."""
-        hints = typing.get_type_hints(record)
+        hints = strict_hints(record)
         return tuple((field.name, self._shape(hints[field.name])) for field in wire_fields(record))
 
     def _shape(self, hint: Any) -> Shape:

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from graft.async_flows.current import running_loop
 from graft.usercode.functions import inspect_function
+from graft.utilities.type_hints import signature
 from graft_dsl.python.recording import MAY_CHANGE
 
 
@@ -43,19 +44,19 @@ def parameters_of(function: Callable[..., Any]) -> Parameters:
         if inspected.accepts_any:
             fields.append(inspect.Parameter("_", inspect.Parameter.VAR_KEYWORD))
         return Parameters(inspect.Signature(fields), names, inspected.accepts_any)
-    signature = inspect.signature(function)
-    own = [param for param in signature.parameters.values() if param.name != inspected.context]
+    declared = signature(function)
+    own = [param for param in declared.parameters.values() if param.name != inspected.context]
     # A decorator may pass further arguments to the function whose signature it shows.
     if "__wrapped__" in vars(function) or any(param.kind is param.VAR_POSITIONAL for param in own):
         return Parameters(None, names, inspected.accepts_any)
-    return Parameters(signature.replace(parameters=own), names, inspected.accepts_any)
+    return Parameters(declared.replace(parameters=own), names, inspected.accepts_any)
 
 
 @functools.lru_cache(maxsize=1024)
 def positional_names(function: Callable[..., Any]) -> tuple[str, ...]:
     """Return the parameters that positional arguments fill, if every decorator passes them on as they are."""
-    signature, names, _ = parameters_of(function)
-    params = (signature or inspect.signature(function)).parameters.values()
+    own, names, _ = parameters_of(function)
+    params = (own or signature(function)).parameters.values()
     return tuple(param.name for param in params if param.name in names and param.kind is not param.KEYWORD_ONLY)
 
 

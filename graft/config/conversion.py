@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from functools import cache
-from typing import Any, get_type_hints
+from typing import Any
 
 import attrs
 from cattrs import Converter
@@ -26,6 +26,7 @@ from cattrs.gen import make_dict_structure_fn, override
 from graft.config.fields import META, Every, Seconds, SecretText, SettingSpec, Size, User
 from graft.plan import types
 from graft.utilities.suggestions import most_similar
+from graft.utilities.type_hints import strict_hints
 
 Path = tuple[str, ...]
 
@@ -73,7 +74,7 @@ class Violation:
 
 def iter_settings(record: type, path: Path = ()) -> Iterator[Leaf]:
     """Yield every setting under `record`, in declaration order."""
-    hints = get_type_hints(record)
+    hints = strict_hints(record)
     for field in attrs.fields(record):
         type_ = hints[field.name]
         if attrs.has(type_):
@@ -147,7 +148,7 @@ def _converter() -> Converter:
 
 
 def _record_hook(converter: Converter, record: type) -> Any:
-    hints = get_type_hints(record)
+    hints = strict_hints(record)
     settings = {field.name: field.metadata.get(META, UNDECLARED) for field in attrs.fields(record)}
     overrides: Any = {
         name: override(struct_hook=_leaf_hook(hints[name], spec))

@@ -13,6 +13,7 @@ from graft.api.django_calls import DjangoCall
 from graft.django.task_targets import import_task
 from graft.plan.task_runs import STAR_ARGS, STAR_KWARGS
 from graft.use_cases.app_testing.enqueued_calls import EnqueuedCall
+from graft.utilities.type_hints import signature
 
 
 def describe_django_call(recorded: EnqueuedCall) -> EnqueuedCall:
@@ -25,10 +26,10 @@ def describe_django_call(recorded: EnqueuedCall) -> EnqueuedCall:
 
 def _params_of(task: Any, args: list[Any], kwargs: dict[str, Any]) -> dict[str, Any]:
     """Name the arguments of a call. They stay unnamed if they fit only a decorator's wrapper."""
-    parameters = list(inspect.signature(task.func).parameters.values())
-    signature = inspect.Signature(parameters[1:] if task.takes_context else parameters)
+    parameters = list(signature(task.func).parameters.values())
+    declared = inspect.Signature(parameters[1:] if task.takes_context else parameters)
     try:
-        params = signature.bind(*args, **kwargs).arguments
+        params = declared.bind(*args, **kwargs).arguments
     except TypeError:
         return {STAR_ARGS: args, STAR_KWARGS: kwargs}
     for parameter in parameters:

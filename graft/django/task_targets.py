@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import json
 from collections.abc import Mapping, Sequence
 from types import FunctionType
@@ -15,6 +14,7 @@ from graft.api.django_calls import DjangoCall
 from graft.django.frameworks import FRAMEWORKS, framework_of
 from graft.usercode.function_calls import CallDescription
 from graft.usercode.functions import ArgumentProblem
+from graft.utilities.type_hints import signature
 
 _KEEP_PATH: Final = "if it has moved or been renamed, keep it importable under that path"
 _KEEP_PARAMETERS: Final = "keep old parameters while runs have them, and give new ones a default"
@@ -56,9 +56,9 @@ def describe_mismatch(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any])
         return ""
     context = [None] if task.takes_context else []
     # A decorator may add or remove arguments, so only the outermost signature tells what a call needs.
-    signature = inspect.signature(task.func, follow_wrapped=False)
+    declared = signature(task.func, follow_wrapped=False)
     try:
-        signature.bind(*context, *args, **kwargs)
+        declared.bind(*context, *args, **kwargs)
     except TypeError as error:
         return str(error)
     return ""

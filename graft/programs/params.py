@@ -43,6 +43,7 @@ from graft.usercode.param_validators import ParamValidator, is_same
 from graft.usercode.structuring import is_pydantic_type
 from graft.usercode.task_params import task_params
 from graft.usercode.typed_arguments import classes_in
+from graft.utilities.type_hints import type_hints
 from graft.values import CodecError, Encoder
 from graft.values.defaults import changed_fields, default_paths, has_records
 from graft.values.encoding import has_pandas_scalars
@@ -50,7 +51,6 @@ from graft.values.hints import SCALARS, Hinter, is_easily_lost, is_json
 from graft.values.json_data import to_json
 from graft.values.params import mark_param
 from graft_dsl.python.app_tasks import TaskFlow
-from graft_dsl.python.declared_types import resolved_hints
 from graft_dsl.python.recording import iter_nodes
 from graft_dsl.python.steps import FlowFunction
 
@@ -288,7 +288,7 @@ def _is_declared_by_a_task(flow: FlowFunction, classes: set[type]) -> bool:
     flows = [recorded for recorded in flow.recorded({}).flows.values() if recorded is not None]
     tasks = {node.payload.function for inner in flows for node in iter_nodes(inner.root) if node.kind == "python"}
     functions = [*tasks, *(inner.flow.function for inner in flows)]
-    hints = (hint for item in functions if hasattr(item, "__globals__") for hint in resolved_hints(item).values())
+    hints = (hint for item in functions for hint in type_hints(item).values())
     declared = {cls for hint in hints for cls in classes_in(hint, set()) if is_pydantic_type(cls)}
     return any(not declared.isdisjoint(cls.__mro__) for cls in classes)
 

@@ -25,8 +25,8 @@ from graft.plan.calls import is_async
 from graft.plan.python_types import ANY, MODEL_LABEL, PythonType, field_annotations, field_values, part_type
 from graft.plan.tags import has_tags, is_hint, tag_body
 from graft.usercode.typed_arguments import convert_typed
+from graft.utilities.type_hints import type_hints
 from graft.values import Decoder
-from graft_dsl.python.declared_types import resolved_hints
 from graft_dsl.python.recording import NodeField, Recording, iter_nodes
 from graft_dsl.python.references import Reference
 from graft_dsl.python.steps import FlowFunction, Planned, is_table
@@ -72,7 +72,7 @@ class ResultType:
         recording = function.recorded({})
         classes = _classes_in(_annotations(recording)) if inferred.rich_names else {}
         return cls(
-            recording.result, inferred, _return_annotation(function.function), classes, _hints(function.function)
+            recording.result, inferred, _return_annotation(function.function), classes, type_hints(function.function)
         )
 
     @classmethod
@@ -150,7 +150,7 @@ class ResultType:
 
 def restore_sub_flow(function: FlowFunction, outputs: Any, decoder: Decoder) -> Any:
     """Return the result of a flow that an async flow has awaited."""
-    hints = _hints(function.function)
+    hints = type_hints(function.function)
     result_type = ResultType(_result_of(function), ANY, hints.get("return", Any), {}, hints)
     return decoder.stabilize(result_type.restore(outputs, decoder))
 
@@ -174,11 +174,7 @@ def _is_specific(annotation: Any) -> bool:
 
 
 def _return_annotation(function: Any) -> Any:
-    return _hints(function).get("return", Any)
-
-
-def _hints(function: Any) -> dict[str, Any]:
-    return resolved_hints(function) if hasattr(function, "__annotations__") else {}
+    return type_hints(function).get("return", Any)
 
 
 def _exact_annotation(reference: Reference, params: dict[str, Any]) -> Any:
@@ -200,7 +196,7 @@ def _annotations(root: Recording) -> list[Any]:
     functions = {flow.flow.function for flow in flows} | {
         node.payload.function for node in nodes if node.kind == "python"
     }
-    annotations = [hint for function in functions for hint in _hints(function).values()]
+    annotations = [hint for function in functions for hint in type_hints(function).values()]
     annotations += [node.kwargs.get("returns") for node in nodes]
     literals = [flow.result for flow in flows] + [node.payload for node in nodes if node.kind == "value"]
     for literal in literals:

@@ -15,6 +15,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, cont
 from typing import Any, Final
 
 from graft.errors import UsageError
+from graft.utilities.type_hints import signature
 
 DJANGO_SETTINGS_VARIABLE: Final = "DJANGO_SETTINGS_MODULE"
 URLCONF_SETTING: Final = "GRAFT_IMPORT_URLCONF"
@@ -124,7 +125,7 @@ def make_lifespan(target: str, value: object, app: object) -> Lifespan:
     # The context managers of `contextlib` are callable too, as decorators.
     if not _is_context_manager(value) and callable(value):
         try:
-            inspect.signature(value).bind()
+            signature(value).bind()
         except TypeError:
             value = value(app)
         else:

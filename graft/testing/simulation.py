@@ -8,7 +8,7 @@ import warnings
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing
 from functools import partial, wraps
-from inspect import Signature, iscoroutinefunction, signature
+from inspect import Signature, iscoroutinefunction
 from itertools import tee
 from pathlib import Path
 from traceback import extract_tb
@@ -36,6 +36,7 @@ from graft.use_cases.simulation.isolation import isolated, services_to_hide
 from graft.use_cases.simulation.mocked_flows import NamedFlow
 from graft.use_cases.simulation.other_flows import with_other_flows
 from graft.use_cases.simulation.recorded_mocks import apply_mocks, load_mocks
+from graft.utilities.type_hints import signature
 
 if TYPE_CHECKING:
     from graft.use_cases.simulation.advice import FlowDecl

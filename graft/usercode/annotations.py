@@ -21,9 +21,11 @@ from typing import Any, Literal, Union
 import attrs
 import msgspec
 
-from graft.plan.python_types import field_annotations, is_model
+from graft.plan.python_types import field_annotations, is_model, unwrap_annotation
 from graft.plan.types import one_of, optional
 from graft.usercode.secret import Secret
+from graft.utilities.type_hints import field_hints
+from graft.values.defaults import fields_of
 from graft.values.registry import registered
 
 _SCALARS: dict[Any, Any] = {
@@ -77,14 +79,13 @@ def form_tree(annotation: Any) -> Any:
 
 
 def _tree(annotation: Any, usage: _Usage, seen: tuple[Any, ...]) -> Any:
+    annotation = unwrap_annotation(annotation)
     try:
         if annotation in _SCALARS:
             return _SCALARS[annotation]
     except TypeError:  # not hashable
         return "any"
     origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
-    if origin in (typing.Annotated, typing.Required, typing.NotRequired, typing.Final):
-        return _tree(arguments[0], usage, seen)
     if origin is Literal:
         return ("enum", tuple(arguments)) if all(isinstance(option, (str, int)) for option in arguments) else "any"
     if origin in (Union, types.UnionType):
@@ -95,8 +96,6 @@ def _tree(annotation: Any, usage: _Usage, seen: tuple[Any, ...]) -> Any:
         return ("list", _tree(arguments[0], usage, seen))
     if origin in _MAPPINGS:
         return ("table", _tree(arguments[1], usage, seen)) if arguments[0] is str else "record"
-    if isinstance(annotation, typing.NewType):
-        return _tree(annotation.__supertype__, usage, seen)
     return _class_tree(annotation, usage, seen) if isinstance(annotation, type) else "any"
 
 
@@ -159,10 +158,7 @@ def class_fields(cls: type[Any]) -> list[Field] | None:
     """Return each field's name, annotation and when it may be omitted, or None if `cls` is not a record class."""
     if not (attrs.has(cls) or dataclasses.is_dataclass(cls) or typing.is_typeddict(cls) or _is_struct(cls)):
         return None
-    try:
-        hints = typing.get_type_hints(cls, include_extras=True)
-    except Exception:  # an unresolvable forward reference
-        hints = {}
+    hints = field_hints(cls)
     if typing.is_typeddict(cls):
         return [(name, hint, "never" if _is_required(cls, name, hint) else "always") for name, hint in hints.items()]
     return [(name, hints.get(name, Any), "argument" if default else "never") for name, default in _defaults(cls)]
@@ -191,4 +187,4 @@ def _defaults(cls: type[Any]) -> list[tuple[str, bool]]:
             for field in dataclasses.fields(cls)
             if field.init
         ]
-    return [(field.encode_name, not field.required) for field in msgspec.structs.fields(cls)]
+    return [(field.key, field.default is not msgspec.NODEFAULT) for field in fields_of(cls)]

@@ -7,7 +7,6 @@ cannot set on a check, and which the workers of earlier releases ignore.
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
@@ -16,6 +15,7 @@ from attrs import evolve
 from graft.plan import Node
 from graft.usercode.functions import ArgumentProblem, PythonFunction
 from graft.usercode.importer import TargetProblem
+from graft.utilities.type_hints import signature
 
 _LABEL_PREFIX: Final = "graft.default."  # The parameter's name follows, and the label's value is the task's target.
 
@@ -34,7 +34,7 @@ def task_defaults(check: Node, resolve: Callable[[str], PythonFunction]) -> dict
         name = label.removeprefix(_LABEL_PREFIX)
         problem = f"the check needs the default of `{name}` in {target}"
         try:
-            param = inspect.signature(resolve(target).function).parameters.get(name)
+            param = signature(resolve(target).function).parameters.get(name)
         except TargetProblem as error:
             raise ArgumentProblem(problem, error.message) from None
         if param is None or param.default is param.empty:

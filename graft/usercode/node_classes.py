@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import functools
 import inspect
-import typing
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -18,6 +17,7 @@ import msgspec
 from graft.usercode.annotations import class_fields
 from graft.usercode.importer import TargetProblem
 from graft.usercode.skip import CannotStart
+from graft.utilities.type_hints import signature, type_hints
 
 ROLES: Final = ("ctx", "state", "config")
 DEFAULT_DEFER_REASON: Final = "`can_start` returned False"
@@ -99,12 +99,6 @@ def inspect_class(target: str, cls: type[Any]) -> NodeClass:
 
 def _inspect_method(target: str, cls: type[Any], name: str) -> NodeMethod:
     roles, function = {}, getattr(cls, name)
-    try:
-        hints = typing.get_type_hints(function, include_extras=True)
-    except Exception:  # a name may exist only under TYPE_CHECKING
-        hints = {
-            key: hint for key, hint in getattr(function, "__annotations__", {}).items() if not isinstance(hint, str)
-        }
     for param in _parameters(function, is_method=True):
         role = param.name.lstrip("_")  # linters require an underscore on unused parameters
         if role in ROLES:
@@ -114,16 +108,13 @@ def _inspect_method(target: str, cls: type[Any], name: str) -> NodeMethod:
                 f"`{name}` of `{target}` has the unsupported parameter `{param.name}`",
                 f"expected any of {', '.join(ROLES)}",
             )
-    annotations = {roles.get(key, key): hint for key, hint in hints.items()}
+    annotations = {roles.get(key, key): hint for key, hint in type_hints(function).items()}
     return NodeMethod(roles, annotations, inspect.iscoroutinefunction(function))
 
 
 def _parameters(function: Any, *, is_method: bool) -> list[inspect.Parameter]:
     """Return the parameters of a callable, excluding `self`."""
-    try:
-        return list(inspect.signature(functools.partial(function, None) if is_method else function).parameters.values())
-    except ValueError, TypeError:  # some built-in classes have no signature
-        return []
+    return list(signature(functools.partial(function, None) if is_method else function).parameters.values())
 
 
 def _is_required(parameter: inspect.Parameter) -> bool:

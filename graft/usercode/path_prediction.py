@@ -31,6 +31,7 @@ from graft.usercode.context import Context
 from graft.usercode.functions import PythonFunction
 from graft.usercode.node_classes import NodeClass
 from graft.usercode.source_tracking import is_project_code
+from graft.utilities.type_hints import signature
 
 MAX_DEPTH: Final = 4  # nesting of helper calls
 PURE_FUNCTIONS: Final = (str, int, len, format, Path, PurePath, os.fspath, os.getcwd, Path.cwd)
@@ -205,7 +206,7 @@ class _Scope:
         function = self._function
         if name in self._source.assigned:
             return self.evaluate(self._source.definitions[name])
-        if parameter := inspect.signature(function).parameters.get(name):
+        if parameter := signature(function).parameters.get(name):
             if (value := self._values.get(name, parameter.default)) is parameter.empty:
                 raise LookupError(name)
             return value
@@ -243,10 +244,11 @@ class _Scope:
     def bind(self, call: ast.Call) -> tuple[Any, dict[str, Any]]:
         """Return the helper that `call` calls, and its arguments. Those that are unknown are `Parameter.empty`."""
         helper = self.evaluate(call.func)
-        signature, positional = inspect.signature(helper), call.args
-        if isinstance(call.func, ast.Attribute) and "self" in signature.parameters:
+        declared = signature(helper)
+        positional = call.args
+        if isinstance(call.func, ast.Attribute) and "self" in declared.parameters:
             positional = [call.func.value, *positional]
-        bound = signature.bind_partial(
+        bound = declared.bind_partial(
             *positional, **{keyword.arg: keyword.value for keyword in call.keywords if keyword.arg}
         )
         values: dict[str, Any] = dict.fromkeys(bound.arguments, inspect.Parameter.empty)

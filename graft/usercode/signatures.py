@@ -269,7 +269,7 @@ def result_annotation(function: PythonFunction) -> Any:
 
 
 def _declared_type(annotation: Any, argument: bool) -> Any | None:
-    if annotation is inspect.Parameter.empty or annotation is NodeResult or isinstance(annotation, str):
+    if annotation is inspect.Parameter.empty or annotation is NodeResult:
         return None
     if get_origin(annotation) is NodeResult:  # state updates are not part of the result
         (annotation,) = get_args(annotation)

@@ -33,6 +33,7 @@ from graft.plan.python_types import (
 )
 from graft.usercode.annotations import class_fields
 from graft.usercode.secret import Secret
+from graft.utilities.type_hints import signature
 
 Converter = Callable[[Any], Any]
 IsInstance = Callable[[type], bool | None]
@@ -80,7 +81,7 @@ def _needs_descent(annotation: Any, seen: tuple[Any, ...]) -> bool:
         if cls is Iterable or not _is_supported(annotation) or (class_kind(cls) == "dict" and _is_path(parts[0])):
             return True
     elif (fields := field_annotations(cls)) is not None:
-        if typing.is_typeddict(cls) or has_hooks(cls) or cls.__subclasses__():
+        if typing.is_typeddict(cls) or has_hooks(cls) or cls.__subclasses__() or not _is_supported(annotation):
             return True
         parts = tuple(fields.values())
     return any(_needs_descent(part, (*seen, annotation)) for part in parts)
@@ -310,7 +311,7 @@ def _restore(cls: Any, fields: dict[str, Any], *, is_literal: bool) -> Any:
     dict, so it gets the fields from a hook that is right for both: one that validates or normalizes.
     """
     hook = getattr(cls, "__post_init__", None)
-    if hook is not None and len(inspect.signature(hook).parameters) > 1:
+    if hook is not None and len(signature(hook).parameters) > 1:
         return _assign(object.__new__(cls), fields)
     try:
         instance = _construct(cls, copy.deepcopy(fields))

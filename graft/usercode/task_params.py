@@ -25,6 +25,7 @@ from graft.plan.types import convert
 from graft.usercode.annotations import type_tree
 from graft.usercode.functions import ArgumentProblem, inspect_function
 from graft.usercode.param_validators import ParamValidator
+from graft.utilities.type_hints import signature
 from graft.values import Decoder
 
 _KINDS: Final = inspect.Parameter
@@ -50,7 +51,7 @@ class TaskParams:
     def __init__(self, function: Callable[..., Any]) -> None:
         self._name = function.__name__
         inspected = inspect_function(self._name, function)
-        own = [param for param in inspect.signature(function).parameters.values() if param.name != inspected.context]
+        own = [param for param in signature(function).parameters.values() if param.name != inspected.context]
         self.signature = inspect.Signature(own)
 
         # A decorator may add or remove arguments, so the signature does not tell what a call needs.
@@ -62,8 +63,7 @@ class TaskParams:
         self.annotations: dict[str, Any] = {}
         self.declared: dict[str, Param] = {}
         for name, param in inspected.params.items():
-            is_unknown = param.annotation is _KINDS.empty or isinstance(param.annotation, str)
-            self.annotations[name] = Any if is_unknown else param.annotation
+            self.annotations[name] = Any if param.annotation is _KINDS.empty else param.annotation
             type_ = type_tree(self.annotations[name], argument=True)
             self.declared[name] = Param(name, type_, is_optional=self._is_wrapped or not param.required)
         for kind, name in _STARS.items():

@@ -51,7 +51,7 @@ def fields_of(cls: Any) -> tuple[Field, ...]:
         names = cls.__struct_fields__
         defaults = dict(zip(reversed(names), reversed(cls.__struct_defaults__), strict=False))
         return tuple(
-            Field(name, key, defaults.get(name, _ABSENT), getattr(defaults.get(name), "factory", None))
+            Field(name, key, defaults.get(name, msgspec.NODEFAULT), getattr(defaults.get(name), "factory", None))
             for name, key in zip(names, cls.__struct_encode_fields__, strict=True)
         )
     if dataclasses.is_dataclass(cls):

@@ -24,7 +24,7 @@ from graft.plan.python_types import field_annotations, is_model
 from graft.plan.tags import Body, make_tag
 from graft.values.classes import class_reference, slots_of
 from graft.values.decoding import Decoder
-from graft.values.defaults import default_fields
+from graft.values.defaults import default_fields, fields_of
 from graft.values.encoding import Encoder
 from graft.values.registry import CodecError
 
@@ -243,8 +243,7 @@ def _default_factory(cls: Any, name: str, instance: object) -> Callable[[], Any]
         if isinstance(default, attrs.Factory):  # type: ignore[arg-type]
             return partial(default.factory, instance) if default.takes_self else default.factory
         return None if default is attrs.NOTHING else lambda: default
-    fields = msgspec.structs.fields(cls) if issubclass(cls, msgspec.Struct) else dataclasses.fields(cls)
-    field = next(field for field in fields if field.name == name)
-    if callable(field.default_factory):
-        return field.default_factory  # type: ignore[no-any-return]
+    field = next(field for field in fields_of(cls) if field.name == name)
+    if callable(field.factory):
+        return field.factory  # type: ignore[no-any-return]
     return None if field.default is dataclasses.MISSING or field.default is msgspec.NODEFAULT else lambda: field.default

@@ -25,7 +25,7 @@ import inspect
 import pkgutil
 from collections.abc import Awaitable, Callable, Mapping
 from functools import cache, cached_property
-from typing import Annotated, Any, Final, Literal, TypeVar, get_origin, get_type_hints
+from typing import Annotated, Any, Final, Literal, TypeVar, get_origin
 
 import trio
 from attrs import fields, frozen
@@ -35,6 +35,7 @@ from starlette.requests import Request
 from graft.namespaces import NAMESPACE
 from graft.observability.audit import Audit
 from graft.plan.peers import ALIAS_PREFIX
+from graft.utilities.type_hints import signature, strict_hints
 from graft.web import routes
 from graft.web.backend import Backend, Caller
 
@@ -153,13 +154,13 @@ class Route:
 
     @cached_property
     def hints(self) -> dict[str, Any]:
-        return get_type_hints(self.handler, include_extras=True)
+        return strict_hints(self.handler, include_extras=True)
 
     @cached_property
     def parameters(self) -> tuple[Parameter, ...]:
         return self.filters + tuple(
             Parameter(name, "path" if f"{{{name}}}" in self.path else "query", self.hints[name], parameter.default)
-            for name, parameter in inspect.signature(self.handler).parameters.items()
+            for name, parameter in signature(self.handler).parameters.items()
             if name not in INJECTED
         )
 
@@ -167,7 +168,7 @@ class Route:
     def filters(self) -> tuple[Parameter, ...]:
         if (record := self.hints.get("filters")) is None:
             return ()
-        types = get_type_hints(record, include_extras=True)
+        types = strict_hints(record, include_extras=True)
         return tuple(Parameter(field.name, "query", types[field.name], field.default) for field in fields(record))
 
 

@@ -77,7 +77,7 @@ def step(c: Context, frame: DataFrame, n: int) -> DataFrame: ...
 """)
     described = signature(f"{name}:step", str(tmp_path))
     assert described.context == "c"
-    assert described.params == (("frame", None, True), ("n", None, True))
+    assert described.params == (("frame", None, True), ("n", "int", True))
 
 
 @pytest.mark.parametrize(

@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-import inspect
-import types
-import typing
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+from collections.abc import Mapping
 from typing import Any
 
 from graft.plan.python_types import ANY, PythonType, annotated_type, generic, record, value_type
+from graft.utilities.type_hints import type_hints
 from graft_dsl.declarations import MAPPING
 from graft_dsl.python.recording import RecordedNode
 from graft_dsl.python.references import Reference
@@ -18,7 +15,7 @@ from graft_dsl.python.steps import FlowFunction
 
 def declared_types(function: FlowFunction) -> dict[str, PythonType]:
     """Return the Python types of the variables `params` and `state`."""
-    hints = resolved_hints(function.function)
+    hints = type_hints(function.function)
     params = {
         name: annotated_type(hints[name]) if name in hints else value_type(param.default)
         for name, param in function.params.items()
@@ -55,13 +52,3 @@ def declared_result(node: RecordedNode, *, is_item: bool = False) -> PythonType:
             _form_type(keys["fields"]) if node.kind == "wait" and "fields" in keys else _spec_type(keys.get("returns"))
         )
     return type_ if is_item or MAPPING.isdisjoint(keys) else generic("list", type_)
-
-
-def resolved_hints(function: Callable[..., Any]) -> dict[str, Any]:
-    """Resolve each annotation separately, so that one unresolvable name does not lose the others."""
-    hints: dict[str, Any] = {}
-    for name, annotation in function.__annotations__.items():
-        holder = types.SimpleNamespace(__annotations__={name: annotation})
-        with suppress(Exception):  # e.g. a name imported under TYPE_CHECKING
-            hints |= typing.get_type_hints(holder, inspect.unwrap(function).__globals__, include_extras=True)
-    return hints

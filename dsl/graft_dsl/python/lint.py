@@ -21,9 +21,9 @@ from typing import Any, Final, NamedTuple
 from attrs import define, evolve, field
 
 from graft.plan.python_types import ANY, BOOL, NONE, PythonType, annotated_type, either, part_type
+from graft.utilities.type_hints import signature, type_hints
 from graft_dsl.diagnostics import Severity
 from graft_dsl.python import references
-from graft_dsl.python.declared_types import resolved_hints
 from graft_dsl.python.locations import WHOLE, WrittenLocation
 from graft_dsl.python.references import Misuse, Reference, async_or, is_internal
 from graft_dsl.python.scope_variables import expression
@@ -61,10 +61,10 @@ def lint_flow_function(function: Callable[..., Any]) -> Iterable[LintFinding]:
     """Return the mistakes in a flow function and in its helpers."""
     if (definition := definition_of(function)) is None:
         return ()
-    hints = resolved_hints(function)
+    hints = type_hints(function)
     params = {
         name: either((annotated_type(hints.get(name, Any)), *([NONE] if param.default is None else [])))
-        for name, param in inspect.signature(function).parameters.items()
+        for name, param in signature(function).parameters.items()
     }
     reader = _Reader(function, definition, params)
     with suppress(RecursionError):  # an expression that deep is reported when it is written
@@ -217,7 +217,7 @@ class _Reader:
             case ast.Call(called):
                 target = self.constant(called)
                 if isinstance(target, Task) and inspect.isfunction(target.function):
-                    return annotated_type(resolved_hints(target.function).get("return", Any))
+                    return annotated_type(type_hints(target.function).get("return", Any))
                 is_fn = isinstance(called, ast.Attribute) and self.constant(called.value) is references.fn
                 return ANY if is_fn or target is expression or self.declares_step(node) else None
         return None

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import inspect
 from collections.abc import Callable, Collection
 from typing import Any
+
+from graft.utilities.type_hints import parameter_defaults
 
 
 def differing_defaults(task: Callable[..., Any], check: Callable[..., Any], names: Collection[str]) -> dict[str, Any]:
@@ -20,11 +21,7 @@ def differing_defaults(task: Callable[..., Any], check: Callable[..., Any], name
 def _defaults_of(function: Callable[..., Any]) -> dict[str, Any]:
     if isinstance(function, type):  # The parameters of a class node are the fields of its `config`.
         return {}
-    try:
-        params = inspect.signature(function).parameters
-    except TypeError, ValueError:  # Some built-in functions have no signature.
-        return {}
-    return {name: param.default for name, param in params.items() if param.default is not param.empty}
+    return parameter_defaults(function)
 
 
 def _is_same(first: Any, second: Any) -> bool:

@@ -7,9 +7,10 @@ import typing
 
 from graft.expressions import Tree
 from graft.plan.python_types import ANY, PythonType, annotated_type, generic, part_type, record
+from graft.utilities.type_hints import type_hints
 from graft_dsl.declarations import MAPPING
 from graft_dsl.python.casts import without_cast
-from graft_dsl.python.declared_types import declared_result, declared_types, resolved_hints
+from graft_dsl.python.declared_types import declared_result, declared_types
 from graft_dsl.python.recording import (
     NodeField,
     RecordedBlock,
@@ -85,7 +86,7 @@ def _result_type(node: RecordedNode, flow: Recording) -> PythonType:
     if type_ == ANY and node.kind == "python":
         function = node.payload.function
         function = getattr(function, "execute", object) if inspect.isclass(function) else function
-        hint = resolved_hints(function).get("return", object) if hasattr(function, "__annotations__") else object
+        hint = type_hints(function).get("return", object)
         is_wrapped = getattr(typing.get_origin(hint), "__name__", "") == "NodeResult"
         type_ = annotated_type(typing.get_args(hint)[0] if is_wrapped else hint)
     elif type_ == ANY and node.kind == "value":

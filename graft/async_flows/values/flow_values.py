@@ -10,6 +10,7 @@ from typing import Any
 from graft.plan.tags import has_tags
 from graft.usercode.functions import PythonFunction
 from graft.usercode.typed_arguments import convert_result
+from graft.utilities.type_hints import type_hints
 from graft.values import Decoder
 from graft_dsl.python.references import needs_cast, stored_json
 from graft_dsl.python.steps import FlowFunction
@@ -33,7 +34,7 @@ def restore_defaults(flow: FlowFunction, stored: dict[str, Any], decoder: Decode
             continue
         if stored[name] == stored_json(default) and not isinstance(default, (int, float, str)):
             restored[name] = copy.deepcopy(default)
-        elif param.annotation is param.empty and needs_cast(default) and not has_tags(stored[name]):
+        elif needs_cast(default) and not has_tags(stored[name]) and name not in type_hints(flow.function):
             kind = dict if isinstance(default, dict) else type(default)
             with suppress(ValueError):
                 restored[name] = convert_result(kind, stored[name], decoder)

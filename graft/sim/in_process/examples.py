@@ -24,6 +24,7 @@ from graft.sim.exception_classes import classes_named
 from graft.usercode.functions import inspect_function
 from graft.usercode.node_result import NodeResult
 from graft.usercode.structuring import UNIONS
+from graft.utilities.type_hints import signature
 
 MAX_LEVELS: Final = 4  # of nesting, below which collections are empty and optional values are None
 MESSAGE: Final = "simulated"
@@ -92,7 +93,7 @@ def _record_example(cls: Any, fields: abc.Mapping[str, Any], part: Callable[...,
     """Return an instance of a class with fields. `part` makes the example of a field."""
     if is_model(cls):
         return cls.model_construct(**{name: part(fields[name]) for name in cls.model_fields})
-    accepted = fields if typing.is_typeddict(cls) else inspect.signature(cls).parameters
+    accepted = fields if typing.is_typeddict(cls) else signature(cls).parameters
     # attrs takes a private field under its name without the underscore.
     return cls(**{name.lstrip("_"): part(hint) for name, hint in fields.items() if name.lstrip("_") in accepted})
 

@@ -19,7 +19,7 @@ from graft.plan.calls import FUNCTION_NAME, is_async
 from graft.sim.in_process.program import Program
 from graft.use_cases.flows.flow_objects import base_of, compile_in_process
 from graft.use_cases.flows.loading import compile_flow
-from graft_dsl.python.declared_types import resolved_hints
+from graft.utilities.type_hints import type_hints
 from graft_dsl.python.steps import FlowFile, FlowFunction, Planned, Task
 
 MockableFlow = FlowFunction | FlowFile
@@ -47,7 +47,7 @@ def _with_signature_of(flow: MockableFlow, function: Callable[..., Any]) -> Call
     if isinstance(flow, FlowFunction):
         name = flow.function.__name__
         params = list(flow.params.values())
-        hints = dict(resolved_hints(flow.function))
+        hints = type_hints(flow.function)
     else:
         name = flow.path.name.partition(".")[0]
         params = [inspect.Parameter(param, inspect.Parameter.POSITIONAL_OR_KEYWORD) for param in flow.params or ()]

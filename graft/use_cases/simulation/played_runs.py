@@ -72,6 +72,7 @@ from graft.usercode.functions import PythonFunction, inspect_function
 from graft.utilities.coroutines import run_sync
 from graft.utilities.exception_groups import unwrap_group
 from graft.utilities.suggestions import closest
+from graft.utilities.type_hints import signature
 from graft.values import CodecError, Decoder
 from graft.values.hints import is_json
 from graft.worker.assignment import Assignment, Outcome
@@ -271,7 +272,7 @@ class PlayedWorld(CaseWorld):
         self._record(mocked, arguments)
         if mocked.error or not callable(mock := self._mocks.results.get(mocked.name)):
             return None
-        params = _signature_of(mock).parameters
+        params = signature(mock).parameters
         if not any(param.kind is param.VAR_KEYWORD for param in params.values()):
             absent = dict.fromkeys(("json", "body")) if node.kind == "http" else {}
             arguments = {name: value for name, value in (absent | arguments).items() if name in params}
@@ -365,7 +366,7 @@ class PlayedWorld(CaseWorld):
     def _call_mock(self, step: str, mock: Any, args: tuple[Any, ...], kwargs: dict[str, Any], base: Path) -> Any:
         mock = function_of(mock)
         try:
-            _signature_of(mock).bind(*args, **kwargs)
+            signature(mock).bind(*args, **kwargs)
         except TypeError as error:
             raise UsageError(f"the mock of `{step}` does not accept the step's arguments: {error}") from None
         try:
@@ -464,15 +465,6 @@ class PlayedWorld(CaseWorld):
         raise UsageError(f"unknown step `{step}`", hint=f"did you mean `{suggestions[0]}`?" if suggestions else None)
 
 
-def _signature_of(mock: Any) -> inspect.Signature:
-    """Return the signature of a mock, or one that accepts any arguments if Python cannot tell it."""
-    try:
-        return inspect.signature(mock)
-    except TypeError, ValueError:
-        # Some built-in functions have no signature.
-        return inspect.signature(lambda *args, **kwargs: None)
-
-
 def _arguments_for(
     mock: Any, function: PythonFunction, bound: dict[str, Any], context: Any
 ) -> tuple[tuple[Any, ...], dict[str, Any]]:
@@ -480,13 +472,13 @@ def _arguments_for(
     if isinstance(function.function, type) or function.config is not None:
         return (), bound
     args = [bound.pop(name) for name in list(bound) if name.isdigit()]
-    for param in () if args else inspect.signature(function.function).parameters.values():
+    for param in () if args else signature(function.function).parameters.values():
         if param.name in bound and param.kind in (param.POSITIONAL_ONLY, param.POSITIONAL_OR_KEYWORD):
             args.append(bound.pop(param.name))
         elif param.name != function.context:
             break
-    if function.context is not None and function.context in _signature_of(mock).parameters:
-        names = list(_signature_of(mock).parameters)
+    if function.context is not None and function.context in signature(mock).parameters:
+        names = list(signature(mock).parameters)
         if (position := names.index(function.context)) < len(args):
             args.insert(position, context)
         else:

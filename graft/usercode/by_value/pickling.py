@@ -6,15 +6,16 @@ state, nor produce the same bytes in two processes. The tests cover each extensi
 
 from __future__ import annotations
 
+import dataclasses
 import functools
 import hashlib
-import inspect
 import io
 import linecache
 import os
 import re
 import sys
 import typing
+from annotationlib import ForwardRef
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -28,6 +29,8 @@ from graft.errors import UsageError
 from graft.usercode.by_value import origins
 from graft.usercode.by_value.files import DIRECTORY, Header, target_of, write_task
 from graft.usercode.by_value.loading import restore_code, restore_decorated, restore_lru_cache
+from graft.utilities.type_hints import expand_aliases, own_hints
+from graft.values.defaults import fields_of
 from graft.values.registry import registered
 
 _LRU_CACHE: Final = type(functools.cache(len))
@@ -160,7 +163,7 @@ class TaskPickler(cloudpickle.Pickler):  # type: ignore[misc]
         return self._class(value) if isinstance(value, type) else self._function(value)
 
     def _function(self, function: FunctionType) -> Any:
-        reduced = self._dynamic_function_reduce(function)
+        reduced = self._dynamic_function_reduce(_without_annotations(function))
         reduced[1][1].pop("__file__", None)  # it is among the variables if the code uses it
         slots, code, namespace = reduced[2][1], function.__code__, function.__globals__
         # The placeholder for an empty cell can become an annotation, and so part of the digest. It has no public name.
@@ -168,8 +171,7 @@ class TaskPickler(cloudpickle.Pickler):  # type: ignore[misc]
             zip(code.co_freevars, map(cloudpickle._get_cell_contents, function.__closure__ or ()), strict=True)
         )
         slots["__globals__"] |= _named_in_strings(code, namespace)
-        home = getattr(inspect.unwrap(function), "__globals__", namespace)
-        slots["__annotations__"] = _resolved(slots["__annotations__"], home, closure)
+        slots["__annotations__"] = own_hints(function, closure)  # now, since a worker does not have the names in them
         defaults = dict(
             zip(code.co_varnames[: code.co_argcount][::-1], (function.__defaults__ or ())[::-1], strict=False)
         )
@@ -186,8 +188,7 @@ class TaskPickler(cloudpickle.Pickler):  # type: ignore[misc]
         arguments = (*arguments[:-2], None, None)
         attributes = {name: value for name, value in attributes.items() if not name.startswith("__msgspec_")}
         attributes["__qualname__"] = cls.__qualname__
-        namespace = getattr(sys.modules.get(cls.__module__), "__dict__", {})
-        attributes["__annotations__"] = _resolved(inspect.get_annotations(cls), namespace, {cls.__name__: cls})
+        attributes["__annotations__"] = own_hints(cls, {cls.__name__: cls})
         if getattr(cls, "__pydantic_complete__", False):
             attributes["__pydantic_parent_namespace__"] = None  # every local of the enclosing function
         if issubclass(cls, msgspec.Struct):
@@ -233,8 +234,11 @@ class _CanonicalPickler(TaskPickler):
 def _reduce_special(value: Any) -> Any:
     """Reduce the objects that cloudpickle rejects, or would look up in a module that workers do not have."""
     if type(value).__name__ == "TypeAliasType" and not origins.is_importable_module(value.__module__):
-        alias: Any = value.__class__
-        return functools.partial(alias, type_params=value.__type_params__), (value.__name__, value.__value__)
+        params = value.__type_params__
+        expanded = expand_aliases(value[params] if params else value)
+        return functools.partial(typing.TypeAliasType, type_params=params), (value.__name__, expanded)
+    if isinstance(value, ForwardRef):  # without the globals of its module
+        return ForwardRef, (value.__forward_arg__,)
     if isinstance(value, typing.TypeVar) and not origins.is_importable_module(value.__module__):
         return functools.partial(typing.TypeVar, bound=value.__bound__), (value.__name__, *value.__constraints__)
     if isinstance(value, functools.cached_property):
@@ -242,6 +246,8 @@ def _reduce_special(value: Any) -> Any:
     if isinstance(value, _STRUCT_FIELD):
         options = {name: getattr(value, name) for name in ("default", "default_factory", "name")}
         return functools.partial(msgspec.field, **options), ()
+    if value is dataclasses.MISSING:  # Before Python 3.15, a copy of it would give every field a default.
+        return getattr, (dataclasses, "MISSING")
     if value is os.environ:
         return getattr, (os, "environ")
     return NotImplemented
@@ -249,14 +255,10 @@ def _reduce_special(value: Any) -> Any:
 
 def _struct_factory(cls: type[msgspec.Struct]) -> Any:
     """Return a function that defines a Struct again. Its layout and hooks cannot be added to an empty class."""
-    fields = [
-        (
-            item.name,
-            Any,
-            msgspec.field(default=item.default, default_factory=item.default_factory, name=item.encode_name),  # type: ignore[call-overload]
-        )
-        for item in msgspec.structs.fields(cls)
-    ]
+    fields = []
+    for item in fields_of(cls):
+        default = {"default_factory": item.factory} if item.factory else {"default": item.default}
+        fields.append((item.name, Any, msgspec.field(name=item.key, **default)))
     config = cls.__struct_config__
     options = {name: getattr(config, name) for name in dir(config) if not name.startswith("_")}
     hooks = {name: value for name, value in vars(cls).items() if name == "__post_init__"}
@@ -264,14 +266,12 @@ def _struct_factory(cls: type[msgspec.Struct]) -> Any:
     return functools.partial(msgspec.defstruct, cls.__name__, fields, **options)
 
 
-def _resolved(annotations: Mapping[str, Any], namespace: dict[str, Any], local: dict[str, Any]) -> dict[str, Any]:
-    """Evaluate string annotations now, since a worker does not have the names in them."""
-    resolved = dict(annotations)
-    for name, annotation in annotations.items():
-        with suppress(Exception):  # such as a name imported under TYPE_CHECKING
-            holder = SimpleNamespace(__annotations__={name: annotation})
-            resolved |= typing.get_type_hints(holder, namespace, local, include_extras=True)
-    return resolved
+def _without_annotations(function: FunctionType) -> FunctionType:
+    """Copy a function for cloudpickle, which would fail on an annotation that only type checkers can evaluate."""
+    bare = FunctionType(function.__code__, function.__globals__, closure=function.__closure__)
+    for name in ("__name__", "__qualname__", "__module__", "__doc__", "__dict__", "__defaults__", "__kwdefaults__"):
+        setattr(bare, name, getattr(function, name))
+    return bare
 
 
 def _named_in_strings(code: CodeType, namespace: Mapping[str, Any]) -> dict[str, Any]:

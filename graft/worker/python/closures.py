@@ -6,12 +6,12 @@ import asyncio
 import contextvars
 import inspect
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from typing import Any, Final
 
 from graft.async_flows import current as current_flow
 from graft.usercode.context import Context
 from graft.usercode.functions import PythonFunction, inspect_function
+from graft.utilities.type_hints import signature
 from graft.worker.python.current_step import current
 from graft.worker.python.lost_changes import captured_variables, warn_of_changes
 
@@ -54,7 +54,4 @@ def _enter(function: Callable[..., Any], context: contextvars.Context, ctx: Cont
     for variable, value in context.items():
         if variable not in _OWN_VARIABLES:
             variable.set(value)
-    with suppress(TypeError, ValueError):  # a built-in function may have no signature
-        if "ctx" in inspect.signature(function).parameters:
-            return {"ctx": ctx}
-    return {}
+    return {"ctx": ctx} if "ctx" in signature(function).parameters else {}
