@@ -26,8 +26,8 @@ Kind = Literal[
     "warning", "when_false", "worker_may_still_run",
 ]  # fmt: skip
 Subkind = Literal[
-    "", "exhausted", "hosts_fail", "may_be_undone", "needs_keys", "no_app_worker", "parked_by_exception",
-    "parked_by_release", "request",
+    "", "exhausted", "hosts_fail", "may_be_undone", "needs_item_keys", "needs_keys", "no_app_worker",
+    "parked_by_exception", "parked_by_release", "request",
 ]  # fmt: skip
 
 KINDS: Final[dict[str, Kind]] = {
@@ -74,6 +74,7 @@ SUBKINDS: Final[dict[str, Subkind]] = {
     statuses.EXCEPTION_GAVE_UP: "parked_by_exception",
     statuses.RELEASE_GAVE_UP: "parked_by_release",
     statuses.PAUSE_PREFIX + statuses.MAY_BE_UNDONE: "may_be_undone",
+    statuses.PAUSE_PREFIX + statuses.NEEDS_ITEM_KEYS: "needs_item_keys",
     statuses.PAUSE_PREFIX + statuses.NEEDS_KEYS: "needs_keys",
     statuses.SIGNAL + statuses.REQUEST_PREFIX: "request",
     statuses.UNPLACEABLE + statuses.HOSTS_FAIL: "hosts_fail",

@@ -76,8 +76,9 @@ PAUSES: Final[dict[Pause, str]] = {
     "store_full": "the store is nearly full; the run resumes when space is freed",
     "internal": "an internal error in Graft, reported with the log entry that caused it",
 }
-PAUSE_PREFIX: Final = "paused "  # in a run's reason; followed by the note of its pause, such as the next two
+PAUSE_PREFIX: Final = "paused "  # in a run's reason; followed by the note of its pause, such as the next three
 NEEDS_KEYS: Final = "by a forced failover: a message waits for `graft choose-keys`"
+NEEDS_ITEM_KEYS: Final = "for a choice of idempotency keys: "  # followed by the doubtful items of a map
 MAY_BE_UNDONE: Final = "by a forced failover: the old primary may have undone its steps"
 
 

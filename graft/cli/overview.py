@@ -35,7 +35,7 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         "dismiss": "Stop listing failed runs as failing.",
         "pause": "Stop starting new steps in a run.",
         "unpause": "Continue a paused run.",
-        "choose-keys": "Choose the idempotency keys of restored async runs.",
+        "choose-keys": "Choose idempotency keys for a restored run or a changed map.",
         "deploy": "Deploy a flow, so that it can be started by name.",
         "flows": "List, roll back or remove deployed flows.",
         "worker": "Run the flows and tasks of an app.",

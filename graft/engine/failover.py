@@ -25,7 +25,7 @@ from graft.engine.commands import (
     ResolveStep,
     ResumeFirings,
 )
-from graft.engine.operations import answers, key_choice, pause
+from graft.engine.operations import answers, item_keys, key_choice, pause
 from graft.engine.operations.review import pause_suspect_saga
 from graft.engine.records import NONE, Failover, Run
 from graft.engine.registries import schedules, tokens
@@ -116,10 +116,14 @@ def clear_run(s: State, command: ClearRun) -> str | None:
 
 
 def choose_keys(s: State, command: ChooseKeys) -> str | None:
-    """Record which idempotency keys a run uses for its next messages (`graft.engine.operations.key_choice`)."""
+    """Record which idempotency keys a run uses for its next messages (`key_choice`), or for a map (`item_keys`)."""
     run = s.runs.get(command.run)
     if run is None or run.status in FINAL:
         return "the run has ended"
+    if item_keys.is_asked(run):
+        item_keys.record(s, run, command.keys)
+        pause.unpause(s, run, f"with {command.keys} idempotency keys, {command.note}")
+        return None
     choice = run.key_choice
     if choice is None:
         return NO_CHOICE

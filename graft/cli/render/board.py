@@ -164,7 +164,7 @@ class Board:
         board = cls(view.plan)
         board.root.status, board.root.started_at, board.root.ended_at = view.status, view.started_at, view.ended_at
         board.paused, board.idle = view.paused or "", view.idle
-        if parse_reason(view.reason).subkind == "needs_keys":
+        if parse_reason(view.reason).subkind in ("needs_keys", "needs_item_keys"):
             board.paused = NEEDS_KEYS  # Unlike a user's pause, it is not worth waiting for.
         board._load(view)
         return board

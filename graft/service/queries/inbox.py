@@ -17,6 +17,7 @@ from graft.engine.driver.state.paths import Paths
 from graft.engine.driver.state.reason_formatting import display_reason
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
+from graft.engine.operations import item_keys
 from graft.engine.operations.releases import awaits_code
 from graft.engine.records import NONE, NOTICED, Meta, Run, Schedule, Step
 from graft.engine.state import BLOCKED, State
@@ -25,7 +26,7 @@ from graft.formatting import counted
 from graft.namespaces import belongs_to, namespace_of, unqualified
 from graft.plan.actions import WaitAction
 from graft.plan.apps import FIX_RELEASE_HINT, is_worker_loss, release_of, start_worker_hint
-from graft.plan.calls import is_function, parked_by_exception_hint
+from graft.plan.calls import is_function, item_keys_hint, parked_by_exception_hint
 from graft.plan.error_types import MISSING_FILES
 from graft.plan.types import render_type
 from graft.reasons import parse_reason
@@ -97,6 +98,8 @@ def paused_runs(values: Values, runs: Iterable[Run]) -> Iterator[InboxItem]:
             yield InboxItem(run.id, run.name, "", STORE_FULL, reason, since)
         elif run.pause_note == NEEDS_KEYS:
             yield InboxItem(run.id, run.name, "", "paused", KEYS_REVIEW, since)
+        elif item_keys.is_asked(run):
+            yield InboxItem(run.id, run.name, "", "paused", f"paused {run.pause_note}; {item_keys_hint(run.id)}", since)
         elif run.pause_note == MAY_BE_UNDONE:
             yield InboxItem(run.id, run.name, "", "paused", _describe_review(values, run), since)
         else:

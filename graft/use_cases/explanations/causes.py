@@ -18,7 +18,7 @@ from graft.engine.jobs import UNCONFIRMED
 from graft.engine.retries import find_catch
 from graft.plan import ErrorRecord
 from graft.plan.apps import FIX_RELEASE_HINT, start_worker_hint
-from graft.plan.calls import MAX_CAUSES, choose_keys_hint, parked_by_exception_hint, sending_command
+from graft.plan.calls import MAX_CAUSES, choose_keys_hint, item_keys_hint, parked_by_exception_hint, sending_command
 from graft.plan.error_types import PREEMPTED
 from graft.plan.undo_blocks import undone_path
 from graft.reasons import parse_reason
@@ -105,6 +105,8 @@ def _paused_causes(tree: RunTree, step: StepView) -> Iterator[Cause]:
         yield Cause("paused", f"the run was interrupted: continue it with `graft resume {run.run_id}`")
     elif run.paused == MANUAL and parse_reason(run.reason).subkind == "needs_keys":
         yield Cause("paused", f"the run was {run.reason}: {choose_keys_hint(run.run_id)}")
+    elif parse_reason(run.reason).subkind == "needs_item_keys":
+        yield Cause("paused", f"the run was {run.reason}; {item_keys_hint(run.run_id)}")
     elif run.paused == MANUAL and (run.is_left or step.status != "running"):
         verb = "resume" if run.is_left else "unpause"
         yield Cause("paused", f"the run was {run.reason}: continue it with `graft {verb} {run.run_id}`")

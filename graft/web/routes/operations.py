@@ -177,7 +177,7 @@ async def resume_run(call: Call, service: Service, run_id: str, body: ResumeRequ
 
 
 async def choose_keys(service: Service, run_id: str, body: KeysRequest) -> None:
-    """Choose the idempotency keys with which an async flow acts on messages after a restore or forced failover."""
+    """Choose the idempotency keys of a restored async run, or of the records that a retry has changed in a map."""
     await service.submit(operations.ChooseKeys(run_id, body.keys, body.reason, body.force))
 
 

@@ -73,13 +73,74 @@ def test_an_item_that_was_undone_at_its_old_position_gets_a_new_key(graft, rerun
     assert (effects("ship"), effects("return")) == (["a", "a", "b"], ["a"])
 
 
-def test_a_record_that_may_have_changed_keeps_the_key_of_its_position(graft, rerun):
-    summary = rerun(SHIP.replace("item", "item.id"), [{"id": "a", "at": 1}], [{"id": "a", "at": 2}, {"id": "b"}])
+BY_NAME = SHIP.replace("item", "item.name")
+
+
+def records(names, **fields):
+    return [{"name": name, **fields} for name in names]
+
+
+def retry_with(graft, write, items):
+    write("items", json.dumps(items))
+    return graft("retry", "r", "--from", "pick")
+
+
+@pytest.mark.parametrize("padding", [0, pytest.param(600_000, id="spilled", marks=pytest.mark.release)])
+def test_a_changed_record_keeps_the_key_of_its_id_wherever_it_moves(rerun, padding):
+    generations = [
+        [{"id": id, "at": at, "padding": "x" * padding} for id in ids] for at, ids in enumerate(["ab", "cba"])
+    ]
+    assert NOTICE not in rerun(SHIP.replace("item", "item.id"), *generations)
+    assert effects("ship") == ["a", "b", "c"]
+
+
+def test_changed_records_that_share_an_id_keep_their_keys_with_a_notice(graft, rerun):
+    assert NOTICE in rerun(BY_NAME, records("ab", id=7, at=1), records("ab", id=7, at=2))
     assert effects("ship") == ["a", "b"]
-    assert NOTICE in summary
     assert "position 0 " in graft("inbox", "--json").out
     assert graft("dismiss", "r").code == 0
     assert NOTICE not in graft("inbox", "--json").out
+
+
+@pytest.mark.parametrize(("choice", "shipped"), [("new", "abcd"), ("old", "abd")])
+def test_a_map_waits_for_a_choice_before_another_record_gets_a_used_key(graft, write, rerun, choice, shipped):
+    rerun(BY_NAME, records("ab"))
+    result = retry_with(graft, write, records("cbd"))
+    assert result.code == 3
+    assert "without `each_key`, ship[0] may be changed or new" in result.err
+    assert "graft choose-keys new r" in result.err
+    assert "graft choose-keys old r" in graft("inbox").out
+
+    # Neither a resume nor the choice for all restored runs answers the question.
+    assert "no run needs a choice" in graft("choose-keys", "old", "--all").err
+    assert graft("resume", "r").code == 3
+    assert effects("ship") == ["a", "b"]
+
+    assert graft("choose-keys", choice, "r").code == 0
+    assert graft("resume", "r").code == 0
+    assert effects("ship") == list(shipped)
+    assert retry_with(graft, write, records("cbd")).code == 0
+    assert effects("ship") == list(shipped)
+
+
+def test_each_map_of_a_run_gets_its_own_choice(graft, write):
+    bill = BY_NAME.replace('"ship ', '"bill ')
+    write("flow.toml", FLOW % BY_NAME + f'bill = {{ for_each = "${{ pick.out }}", {bill} }}')
+    write("ledger", "")
+    write("items", json.dumps(records("a")))
+    graft("run", "flow.toml", "--id", "r")
+    result = retry_with(graft, write, records("b"))
+    for _ in range(2):
+        assert result.code == 3
+        graft("choose-keys", "new" if "ship[0] may" in result.err else "old", "r")
+        result = graft("resume", "r")
+    assert (result.code, effects("ship"), effects("bill")) == (0, ["a", "b"], ["a"])
+
+
+def test_a_record_may_take_the_key_of_an_item_that_never_started(graft, write, rerun):
+    keys = BY_NAME.replace("run = 'grep", "max_parallel = 1, run = 'test -e broken && exit 1; grep", 1)
+    rerun(keys, records("ab"), records("ac"), broken=(0,))
+    assert effects("ship") == ["a", "c"]
 
 
 @pytest.mark.parametrize(

@@ -19,6 +19,7 @@ from graft.cli.render.terminal import note
 from graft.errors import ErrorCode, RunConflict, UsageError
 from graft.plan.calls import KEY_CHOICES
 from graft.plan.named_queues import check_queue
+from graft.reasons import parse_reason
 from graft.statuses import FINAL, MANUAL
 from graft.use_cases.connections.data_directory import find_step
 from graft.use_cases.connections.interrupts import Interrupts
@@ -123,14 +124,17 @@ def unpause(
 @click.command("choose-keys")
 @click.argument("keys", type=click.Choice(KEY_CHOICES))
 @click.argument("runs", metavar="[RUN...]", nargs=-1, type=RunName())
-@click.option("--all", "is_all", is_flag=True, help="Choose for every run in the namespace that has no choice yet.")
+@click.option("--all", "is_all", is_flag=True, help="Choose for every restored run of the namespace that needs it.")
 @click.option("--force", is_flag=True, help="Replace an earlier choice.")
 @reason_option()
 @location_options
 def choose_keys(keys: str, runs: tuple[str, ...], is_all: bool, force: bool, reason: str, location: Location) -> int:
-    """Choose the idempotency keys of async runs after a restore or a forced failover.
+    """Choose the idempotency keys of a run whose next keys may have been used.
 
-    Such a run pauses before it acts on a signal or a request, because its lost history may have used its next keys.
+    If a retry gives a map without `each_key` other records, the run pauses and names them. Choose `old` if they are
+    changed versions of the earlier records, or `new` if they are new work.
+
+    After a restore or a forced failover, an async run pauses before it acts on a signal or a request.
     Choose `old` if you repeat the lost messages in their order, so that their effects are not duplicated. Otherwise
     choose `new`, so that a new message is not taken for a lost one. You can choose before a message arrives.
     """
@@ -140,7 +144,8 @@ def choose_keys(keys: str, runs: tuple[str, ...], is_all: bool, force: bool, rea
 
     async def body(engine: Service) -> int:
         if not remaining and is_all:
-            remaining.extend(run.run_id for run in await engine.live())
+            restored = (run for run in await engine.live() if parse_reason(run.reason).subkind != "needs_item_keys")
+            remaining.extend(run.run_id for run in restored)
         elif not remaining:
             remaining.extend(dict.fromkeys([await resolve_run_id(engine, run) for run in runs]))
         chosen = 0

@@ -24,7 +24,7 @@ from graft.plan.app_problems import BLOCKED_SLOTS, REFUSED_ROWS
 from graft.plan.calls import KEY_CHOICES
 from graft.plan.types import parse_type
 from graft.platform.wall_clock import now_ms
-from graft.statuses import MAY_BE_UNDONE, NEEDS_KEYS, POSSIBLE_EFFECT, UNUSED_RESULT
+from graft.statuses import MAY_BE_UNDONE, NEEDS_ITEM_KEYS, NEEDS_KEYS, POSSIBLE_EFFECT, UNUSED_RESULT
 from graft.use_cases.connections.location import Location
 
 
@@ -136,7 +136,7 @@ def _remedy_lines(item: InboxItem, location: Location) -> Iterator[list[Span]]:
         yield [(f"  graft schedule ls --flow {target}{flags}", "")]
     elif item.kind in ("schedule", "trigger"):
         yield [(f"  graft failover --resume{flags}", "")]
-    elif item.kind == "paused" and display_reason(NEEDS_KEYS) in item.ask:
+    elif item.kind == "paused" and (display_reason(NEEDS_KEYS) in item.ask or NEEDS_ITEM_KEYS in item.ask):
         for keys in KEY_CHOICES:
             yield [(f"  graft choose-keys {keys} {target}{flags}", "")]
     elif item.kind in ("paused", "quarantined"):

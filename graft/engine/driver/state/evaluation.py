@@ -416,7 +416,9 @@ class Decider:
         notice = ""
         if effect.generation > 1:
             self._check_rerun(effect, data)
-            data, notice = label_items(self._values, effect.key, data)
+            data, notice, question = label_items(self._values, effect.key, data, programs.load)
+            if question:
+                return Decision(scope, ordinal, "choose_keys", reason=question)
         reused = tuple((i, _encode(reusable[key])) for i, key in enumerate(keys or ()) if key in reusable)
         return Decision(scope, ordinal, "items", data=data, number=count, reason=notice, reused=reused)
 
