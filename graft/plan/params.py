@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any
 
-from attrs import astuple, frozen, has
+from attrs import asdict, astuple, evolve, frozen, has
 
 from graft.plan.patterns import MatchLimitExceeded, PatternError, compile_pattern
 from graft.plan.quantities import render_measure
-from graft.plan.trees import Type
+from graft.plan.trees import Tree, Type
 
 
 @frozen
@@ -96,3 +96,18 @@ def params_read(part: Any) -> Iterator[str]:
                 yield from params_read(item)
         case _ if has(type(part)):
             yield from params_read(astuple(part, recurse=False))
+
+
+def replace_params(part: Any, tree_for: Callable[[str], Tree], whole: Tree = ("var", "params")) -> Any:
+    """Return a part of a plan with `tree_for(NAME)` in place of each `params.NAME`, and `whole` of other `params`."""
+    match part:
+        case ("var", "params"):
+            return whole
+        case ("attr", ("var", "params"), name) | ("index", ("var", "params"), ("const", str(name))):
+            return tree_for(name)
+        case _ if type(part) is tuple:
+            return tuple(replace_params(item, tree_for, whole) for item in part)
+        case _ if has(type(part)):
+            fields = asdict(part, recurse=False)
+            return evolve(part, **{key: replace_params(value, tree_for, whole) for key, value in fields.items()})
+    return part

@@ -10,15 +10,16 @@ import inspect
 import typing
 from collections.abc import Callable
 from contextvars import Context
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from attrs import asdict, evolve, has
+from attrs import evolve
 
 from graft.errors import UsageError
-from graft.plan import Node, Param
+from graft.plan import Node, Param, Tree
 from graft.plan.actions import PythonAction
-from graft.plan.params import params_read
+from graft.plan.params import params_read, replace_params
 from graft.plan.signature import Signature
 from graft.plan.task_runs import ALL_PARAMS_ENTRY, APP_MODULE, target_name
 from graft.programs.dag_builder import inspection
@@ -84,7 +85,7 @@ def compile_task(
     (node,) = compiled.plan.root.nodes
     _check_attached(node, functions, params)
     declared = _declared_params(params, node)
-    node = _with_defaults(node, params, node.name)
+    node = replace_params(node, partial(_read_with_default, params, node.name))
     root = evolve(compiled.plan.root, nodes=(_as_call(node, has_params=True),), params=declared, is_task=True)
     return evolve(compiled, plan=evolve(compiled.plan, blocks=(root,)))
 
@@ -105,18 +106,21 @@ def _has_param_keys(annotation: Any) -> bool:
     return isinstance(annotation, ParamKeys) or any(map(_has_param_keys, typing.get_args(annotation)))
 
 
-def _record(flow: TaskFlow, params: TaskParams) -> Recording:
-    """Declare the step in a flow that has the params which schedules and expressions can name."""
-    function = stand_in(flow.task.function)
-    declaring = FlowFunction(function, flow.keys)
-    declaring.app = flow.app
+def declare_params(flow: FlowFunction, params: TaskParams) -> None:
+    """Give the empty flow that declares a task's step the params which schedules and expressions can name."""
     parameters = {}
     for name, param in params.declared.items():
         if name_problem(name) is None:
             default = None if param.is_optional else inspect.Parameter.empty
             parameters[name] = inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=default)
-            function.__annotations__[name] = Any if param.is_optional else params.annotations[name]
-    declaring.params = inspect.Signature(list(parameters.values())).parameters
+            flow.function.__annotations__[name] = Any if param.is_optional else params.annotations[name]
+    flow.params = inspect.Signature(list(parameters.values())).parameters
+
+
+def _record(flow: TaskFlow, params: TaskParams) -> Recording:
+    declaring = FlowFunction(stand_in(flow.task.function), flow.keys)
+    declaring.app = flow.app
+    declare_params(declaring, params)
 
     recorded = Recording(declaring, {}, has_source=False)
     recording.set(recorded)
@@ -128,25 +132,18 @@ def _record(flow: TaskFlow, params: TaskParams) -> Recording:
     return recorded
 
 
-def _with_defaults(part: Any, params: TaskParams, task: str) -> Any:
-    """Return a part of a node whose expressions have the defaults of the params that they read, which no run stores."""
-    match part:
-        case ("attr", ("var", "params"), name) if params.declared[name].is_optional:
-            default = (
-                params.signature.parameters[name].default if name in params.annotations else inspect.Parameter.empty
-            )
-            if default is inspect.Parameter.empty:
-                return part
-            if type(default) not in (str, int, float, bool, type(None)):
-                hint = "give it no default, or a string, a number or None"
-                raise UsageError(f"an option of the task `{task}` cannot read the default of `{name}`", hint=hint)
-            return ("if", ("compare", ("const", name), (("in", ("var", "params")),)), part, ("const", default))
-        case _ if type(part) is tuple:
-            return tuple(_with_defaults(item, params, task) for item in part)
-        case _ if has(type(part)):
-            fields = asdict(part, recurse=False)
-            return evolve(part, **{key: _with_defaults(value, params, task) for key, value in fields.items()})
-    return part
+def _read_with_default(params: TaskParams, task: str, name: str) -> Tree:
+    """Return the expression that reads a param, or else its default, which no run stores."""
+    read = ("attr", ("var", "params"), name)
+    if name not in params.annotations or not params.declared[name].is_optional:
+        return read
+    default = params.signature.parameters[name].default
+    if default is inspect.Parameter.empty:
+        return read
+    if type(default) not in (str, int, float, bool, type(None)):
+        hint = "give it no default, or a string, a number or None"
+        raise UsageError(f"an option of the task `{task}` cannot read the default of `{name}`", hint=hint)
+    return ("if", ("compare", ("const", name), (("in", ("var", "params")),)), read, ("const", default))
 
 
 def _declared_params(params: TaskParams, node: Node) -> tuple[Param, ...]:

@@ -2,6 +2,9 @@
 
 Expressions are evaluated in time slices and proposed per run. The queue is not persisted: a new leader rebuilds it from
 the state.
+
+A step asks for its concurrency key when its decision is applied. So the decisions that may yield the same key are
+proposed in order: while one of them waits for the thread or for a retry, the later ones wait behind it.
 """
 
 from __future__ import annotations
@@ -9,10 +12,11 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from graft.engine import Decide, Engine
+from graft.engine import Decide, Engine, steps
 from graft.engine.commands import Command, Decided, Decision
 from graft.engine.driver.engine_time import EngineTime
 from graft.engine.driver.orders import ProposeCommand
@@ -56,7 +60,11 @@ class Decisions:
         self._waiting: deque[Decide] = deque()
         self._backlog: Iterator[Decide | None] = iter(())  # left by earlier leaders
         self._rejected: list[Decide] = []  # evaluated, but rejected by the log
-        self._large: deque[Decide] = deque()  # the host evaluates these in a thread
+        self._large: deque[tuple[Decide, str]] = deque()  # with their key prefixes; evaluated in a thread
+        # By key prefix, the last of `_large` until it is finished.
+        self._last_large: dict[str, Decide] = {}
+        # The key prefixes in `_rejected`.
+        self._rejected_prefixes: set[str] = set()
         self.next_deadline = math.inf  # the monotonic time of the next poll
         self.is_standalone = False
         self.has_more = False  # the last time slice left work to do
@@ -68,7 +76,9 @@ class Decisions:
         self._backlog, self.next_deadline, self.has_more = iter(()), math.inf, False
         self._waiting.clear()
         self._large.clear()
+        self._last_large.clear()
         self._rejected.clear()
+        self._rejected_prefixes.clear()
 
     def add(self, effect: Decide) -> None:
         """Queue a decision if this member is the leader."""
@@ -83,8 +93,9 @@ class Decisions:
         """Evaluate decisions for one time slice, and set `has_more` if any remain."""
         now = self._clock.monotonic()
         if now >= self.next_deadline:
-            self._waiting.extend(self._rejected)
+            self._waiting.extendleft(reversed(self._rejected))
             self._rejected.clear()
+            self._rejected_prefixes.clear()
             self.next_deadline = math.inf
         if not (self._waiting or self.has_more):
             return []
@@ -110,20 +121,32 @@ class Decisions:
         return proposals + peer_calls
 
     def _next(self) -> Decide | None:
-        if self._waiting:
-            return self._waiting.popleft()
         for effect in self._backlog:
             self.has_more = effect is None
             return effect
-        return None
+        return self._waiting.popleft() if self._waiting else None
 
     def _decide(self, request: DecisionRequest) -> Decision | None:
-        """Evaluate a decision, or return None if it is large."""
-        try:
-            return self._decider.decide(*request)
-        except NeedsThread:
-            self._large.append(request.effect)
+        """Evaluate a decision, or return None if it is large or has to wait behind another."""
+        prefix = self._key_prefix(request.effect)
+        if prefix in self._rejected_prefixes:
+            self._rejected.append(request.effect)
             return None
+        if prefix not in self._last_large:
+            with suppress(NeedsThread):
+                return self._decider.decide(*request)
+        self._large.append((request.effect, prefix))
+        if prefix:
+            self._last_large[prefix] = request.effect
+        return None
+
+    def _key_prefix(self, effect: Decide) -> str:
+        """Return the prefix of the concurrency key that a decision leads to, or "" if it leads to none."""
+        state = self._engine.state
+        step = state.steps.get(effect.key)
+        if step is None or state.node_of(step).concurrency is None:
+            return ""
+        return steps.key_prefix(state, step)
 
     def _call_peer(self, effect: Decide, action: PeerAction) -> list[ProposeCommand]:
         """Return the proposal for a call to another run, or none if it is too early for that."""
@@ -137,12 +160,14 @@ class Decisions:
     def has_large(self) -> bool:
         return bool(self._large)
 
-    def next_large(self) -> DecisionRequest | None:
-        """Take the next decision that involves spilled values. Pass its result to `finish_large`."""
+    def take_large(self) -> Iterator[DecisionRequest]:
+        """Yield the decisions that involve spilled values. Propose each (`finish_large`) before taking the next."""
         while self._large:
-            if (request := self._request(self._large.popleft())) is not None:
-                return request
-        return None
+            effect, prefix = self._large.popleft()
+            if (request := self._request(effect)) is not None:
+                yield request
+            if self._last_large.get(prefix) is effect:
+                del self._last_large[prefix]
 
     def finish_large(self, effect: Decide, decision: Decision) -> ProposeCommand | None:
         """Return the proposal for a large decision, unless it has become obsolete."""
@@ -180,6 +205,7 @@ class Decisions:
         """Schedule a retry if this member still leads. After an `error`, the log may only have been full."""
         if self._time.leads:
             self._rejected += effects
+            self._rejected_prefixes.update(filter(None, map(self._key_prefix, effects)))
             self.next_deadline = min(self.next_deadline, self._clock.monotonic() + RETRY_SECONDS)
             self.has_more = True  # wake the host so that it sees the new deadline
 

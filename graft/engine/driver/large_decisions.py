@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Awaitable, Callable, Collection
+from contextlib import suppress
 from functools import partial
 from typing import Any, cast
 
@@ -23,6 +24,7 @@ from graft.engine.driver.orchestrator import Orchestrator
 from graft.engine.driver.orders import ProposeCommand
 from graft.engine.driver.state.evaluation import Decider
 from graft.engine.driver.state.paths import Paths
+from graft.engine.driver.state.spilled_values import NeedsThread
 from graft.engine.driver.state.values import Lookup, Values
 from graft.interfaces import BlobStore
 from graft.namespaces import DEFAULT_NAMESPACE, namespace_of
@@ -71,14 +73,17 @@ class LargeDecisions:
         values, paths = _OnEventLoop(orchestrator.values), _OnEventLoop(orchestrator.paths)
         decider = Decider(cast("Values", values), cast("Paths", paths), orchestrator.limits, self)
         while True:
-            while (request := decisions.next_large()) is not None:
+            for request in decisions.take_large():
                 if (proposal := await self._decide(decider, request)) is not None:
                     propose(proposal)
+                await trio.lowlevel.checkpoint()
             self._wakeup = trio.Event()
             await self._wakeup.wait()
 
     async def _decide(self, decider: Decider, request: DecisionRequest) -> ProposeCommand | None:
         decisions = self._orchestrator.decisions
+        with suppress(NeedsThread):  # It may only have waited behind a large one.
+            return decisions.finish_large(request.effect, self._orchestrator.decider.decide(*request))
         try:
             self._namespace = namespace_of(self._orchestrator.values.run(request.effect.key[0]).id)
             decision = await trio.to_thread.run_sync(decider.decide, *request, limiter=trio.CapacityLimiter(1))

@@ -10,6 +10,7 @@ from attrs import Factory, frozen
 
 from graft.api.starts import Start, StartOutcome, nonce_of, with_queueing
 from graft.errors import GraftError, UsageError
+from graft.plan.task_runs import has_concurrency
 from graft.programs.task_defaults import default_digests
 from graft.sdk.functions import _set_alias_hint, _warn_if_absorbed
 from graft.sdk.starting import send_starts
@@ -133,7 +134,7 @@ def _split(batch: Batch) -> Iterator[range]:
     The starts of a chunk are concurrent. So those that may share an id, an alias or a key go into successive chunks,
     where they take effect in their order, as in a loop.
     """
-    may_share_key = batch.program.plan.root.concurrency is not None
+    may_share_key = has_concurrency(batch.program.plan.root)
     first = 0
     size = 0
     names: set[str] = set()

@@ -14,6 +14,7 @@ from graft.api.runs import RunSummary
 from graft.api.starts import TOKEN_PREFIX, Start, without_current_trace
 from graft.client.failover import is_transient
 from graft.errors import GraftError, UnknownRun
+from graft.plan.task_runs import has_concurrency
 from graft.usercode.start_warnings import describe_absorbed_row, describe_row_with_other_params
 
 FIRST_POLL_SECONDS: Final = 0.02
@@ -51,7 +52,7 @@ async def start_batch(
 
     groups: defaultdict[str | None, list[RelayedStart]] = defaultdict(list)
     for start, blobs in batch:
-        key = start.plan.name if start.plan.root.concurrency else start.alias or start.coalesce or start.run_id
+        key = start.plan.name if has_concurrency(start.plan.root) else start.alias or start.coalesce or start.run_id
         groups[key].append((start, blobs))
     async with trio.open_nursery() as nursery:
         for group in groups.values():

@@ -267,7 +267,8 @@ class Decider:
     def decide_initial(self, graph: PlanGraph, run_id: str, params: bytes) -> tuple[Decision, ...]:
         """Evaluate the initial decisions that depend only on params, which saves a log entry.
 
-        All other decisions, and those that fail, are left to the leader, which knows how strict the run is.
+        All other decisions, and those that fail, are left to the leader, which knows how strict the run is. So are
+        those of steps with a concurrency key, which would overtake the earlier ones that the leader has yet to make.
         """
         block = graph.blocks[0]
         undecided = [ordinal for ordinal in block.sources if needs_decision(block.nodes[ordinal], 0)]
@@ -277,6 +278,8 @@ class Decider:
         decisions: list[Decision] = []
         for ordinal in undecided:
             node = block.nodes[ordinal]
+            if node.concurrency is not None:
+                continue
             programs = self._loading_programs(graph, "strict", redacts=False)
             with suppress(NotKnownYet, NeedsThread, ExpressionError, InvalidValue):
                 decisions.append(self._decide_step(Decide((0, 0, ordinal), 1), node, lookup, programs))
