@@ -1,4 +1,4 @@
-"""The `concurrency` of an `@app.task`: its key reads the task's arguments, is shared by all callers, and keeps order."""
+"""The `concurrency` of an `@app.task`: its key reads the arguments, is shared by all callers, and keeps order."""
 
 import asyncio
 import threading
