@@ -1,19 +1,19 @@
 """Logging in an app: its records are copied to the logs of steps, and the failures of steps are logged to it.
 
-A handler on the root logger would disable `logging.basicConfig`, so records are copied by the record factory, which
-`logging` lets libraries chain. It sees only the records that the app's own levels let through.
+A handler on the root logger would disable `logging.basicConfig`, so `Logger.callHandlers` is wrapped instead. A record
+is copied after the app's handlers have had it, because the filters of its logger and of those handlers may mask it.
 """
 
 from __future__ import annotations
 
-import copy
 import logging
 import sys
 import traceback
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from types import TracebackType
 from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 import trio
 
@@ -31,6 +31,7 @@ from graft.utilities.caches import BoundedDict
 from graft.worker.assignment import Assignment, Outcome
 from graft.worker.attempt import RunningAttempt
 from graft.worker.failures import TIMED_OUT
+from graft.worker.logs.records import format_record, is_masked_copy
 from graft.worker.logs.redaction import Redactor
 from graft.worker.logs.tracebacks import user_traceback
 from graft.worker.python.current_step import run_of, running_step
@@ -38,41 +39,54 @@ from graft.worker.python.sentry_scopes import adopt_scope, isolation_scope
 
 MAX_FAILED_SCOPES: Final = 256
 
-_FORMATTER: Final = logging.Formatter(logging.BASIC_FORMAT)
+# The wrappers of closed workers, with the methods that they have replaced.
+_retired: Final = WeakKeyDictionary[Callable[..., Any], Callable[..., Any]]()
 
 ExceptionInfo = tuple[type[BaseException], BaseException, TracebackType | None]
-
-
-class _CopyingFactory:
-    """A record factory that also writes the records of one worker's steps to their logs."""
-
-    def __init__(self, app_worker: object) -> None:
-        self.previous = logging.getLogRecordFactory()
-        self.app_worker: object = app_worker  # None once the worker has closed
-
-    def __call__(self, *args: Any, **kwargs: Any) -> logging.LogRecord:
-        record = self.previous(*args, **kwargs)
-        step = running_step()
-        # `logging.makeLogRecord` creates a record without a name, and fills it in later.
-        if step is not None and self.app_worker is not None and step.app_worker is self.app_worker and record.name:
-            # The app's handlers report a bad format string. They also must not get the text that formatting caches.
-            with suppress(Exception):
-                step.log.note(_FORMATTER.format(copy.copy(record)), "log")
-        return record
 
 
 @contextmanager
 def copy_records(app_worker: object) -> Iterator[None]:
     """Copy the log records of a worker's steps to the logs of those steps."""
-    factory = _CopyingFactory(app_worker)
-    logging.setLogRecordFactory(factory)
+    previous_call_handlers = logging.Logger.callHandlers
+    previous_handle = logging.Handler.handle
+    # The records that are being handled, each with the version of it that its step's log is to get.
+    masked: dict[logging.LogRecord, logging.LogRecord] = {}
+
+    def call_handlers(logger: logging.Logger, record: logging.LogRecord) -> None:
+        step = running_step()
+        if step is None or step.app_worker is not app_worker or call_handlers in _retired:
+            previous_call_handlers(logger, record)
+            return
+        masked[record] = record
+        try:
+            previous_call_handlers(logger, record)
+        finally:
+            shown = masked.pop(record, record)
+        with suppress(Exception):  # The app's handlers report a bad format string.
+            step.log.note(format_record(shown), "log")
+
+    def handle(handler: logging.Handler, record: logging.LogRecord) -> Any:
+        result = previous_handle(handler, record)
+        if is_masked_copy(result, record) and record in masked:
+            masked[record] = result
+        return result
+
+    with _replacing(logging.Logger, "callHandlers", call_handlers), _replacing(logging.Handler, "handle", handle):
+        yield
+
+
+@contextmanager
+def _replacing(cls: type, name: str, wrapper: Callable[..., Any]) -> Iterator[None]:
+    """Replace a method. If something else wraps it meanwhile, such as Sentry, the wrapper has to stay."""
+    previous = getattr(cls, name)
+    setattr(cls, name, wrapper)
     try:
         yield
     finally:
-        factory.app_worker = None
-        # If another factory has been chained to this one meanwhile, this one stays and only passes records on.
-        while isinstance(current := logging.getLogRecordFactory(), _CopyingFactory) and current.app_worker is None:
-            logging.setLogRecordFactory(current.previous)
+        _retired[wrapper] = previous
+        while getattr(cls, name) in _retired:
+            setattr(cls, name, _retired[getattr(cls, name)])
 
 
 async def log_warnings(attempt: RunningAttempt, warned_sites: set[str]) -> None:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import copy
+import io
 import logging
 import os
 import sys
@@ -56,22 +58,46 @@ async def test_a_record_reaches_the_apps_handlers_and_the_steps_log(tmp_path, ca
     assert bench.log() == ["log WARNING:shop:charged 5"]
 
 
-async def test_leaving_restores_the_record_factory_but_keeps_a_later_one(tmp_path):
-    original = logging.getLogRecordFactory()
+def mask(record):
+    record.args = (0,)
+    return True
+
+
+def mask_copy(record):
+    record = copy.copy(record)
+    mask(record)
+    return record
+
+
+@pytest.mark.parametrize("masking", [mask, mask_copy])
+@pytest.mark.parametrize("owner", ["logger", "handler"])
+async def test_the_steps_log_gets_a_record_as_the_filters_have_left_it(tmp_path, monkeypatch, owner, masking):
+    seen = []
+    copying = logging.StreamHandler(io.StringIO())
+    copying.addFilter(copy.copy)
+    handler = logging.StreamHandler(io.StringIO())
+    monkeypatch.setattr(logger, "handlers", [copying, handler])
+    monkeypatch.setattr(logger if owner == "logger" else handler, "filters", [lambda _: seen.append(1) or 1, masking])
+    async with open_app_bench(tmp_path) as bench:
+        value(await bench.step(logs))
+    assert bench.log() == ["log WARNING:shop:charged 0"]
+    assert seen == [1]
+
+
+async def test_leaving_restores_logging_but_keeps_a_later_patch(tmp_path, monkeypatch):
+    original = logging.Logger.callHandlers
+    monkeypatch.setattr(logging.Logger, "callHandlers", original)
     async with open_app_bench(tmp_path):
         pass
-    assert logging.getLogRecordFactory() is original
-    try:
-        async with open_app_bench(tmp_path):
-            chained = logging.getLogRecordFactory()
+    assert logging.Logger.callHandlers is original
+    async with open_app_bench(tmp_path):
+        chained = logging.Logger.callHandlers
 
-            def later(*args, **kwargs):
-                return chained(*args, **kwargs)
+        def later(*args):
+            return chained(*args)
 
-            logging.setLogRecordFactory(later)
-        assert logging.getLogRecordFactory() is later
-    finally:
-        logging.setLogRecordFactory(original)
+        logging.Logger.callHandlers = later
+    assert logging.Logger.callHandlers is later
 
 
 async def test_only_a_final_failure_is_an_error(tmp_path, caplog):

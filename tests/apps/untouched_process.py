@@ -31,13 +31,14 @@ changed = set()
 
 
 def state():
-    """Return the state of the process. All but the record factory must also be intact while a step runs."""
+    """Return the state of the process. All but `callHandlers` must also be intact while a step runs."""
     values = {
         f"{namespace.__name__}.{name}": value
         for namespace in NAMESPACES
         for name, value in list(vars(namespace).items())
         if callable(value) or name.strip("_").startswith("std")
     }
+    del values["Logger.callHandlers"]
     return values | {
         "descriptors": [os.fstat(number).st_ino for number in range(3)],
         "directory": os.getcwd(),
@@ -116,10 +117,10 @@ _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
 resource.setrlimit(resource.RLIMIT_NOFILE, (256, hard_limit))
 gc.disable = lambda: changed.add("gc.disable")
 sys.addaudithook(audit)
-factory = logging.getLogRecordFactory()
+logging_methods = (logging.Logger.callHandlers, logging.Handler.handle)
 before = state()
 asyncio.new_event_loop().run_until_complete(main())  # `asyncio.run` sets a signal handler.
 compare()
-assert logging.getLogRecordFactory() is factory
+assert (logging.Logger.callHandlers, logging.Handler.handle) == logging_methods
 graft.shutdown()
 print("changed:", sorted(changed))

@@ -7,12 +7,13 @@ one of them is responsible for the console.
 
 from __future__ import annotations
 
+import copy
 import logging
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
-from typing import Any, Final
+from contextlib import contextmanager, suppress
+from typing import Any, Final, TypeGuard
 
 from graft.worker.python.current_step import PythonStep, calling_step
 
@@ -65,17 +66,35 @@ def _dispatch(step: PythonStep, logger: logging.Logger, record: logging.LogRecor
     # A logger that does not propagate has opted out, apart from Python's last resort for warnings.
     is_handled = logger is not logging.root and (bool(handlers) or record.levelno < logging.WARNING)
     printed.value = False
+    masked = record
     for handler in handlers:
         is_console = isinstance(handler, logging.StreamHandler) and _is_console(handler.stream)
         is_handled = is_handled or is_console or _feeds_listener(handler)
         if record.levelno < handler.level:
             continue
         if not is_console or type(handler).emit is not logging.StreamHandler.emit:
-            handler.handle(record)
+            if is_masked_copy(result := handler.handle(record), record):
+                masked = result
         elif accepted := handler.filter(record):  # its stream may predate the proxies, and would lose the attribution
             _write(step, handler, accepted if isinstance(accepted, logging.LogRecord) else record)
     if not is_handled and not printed.value and (record.levelno >= logging.INFO or not _has_output(handlers)):
-        _write(step, _FORMATTER, record)
+        _write(step, _FORMATTER, masked)
+
+
+def is_masked_copy(result: object, record: logging.LogRecord) -> TypeGuard[logging.LogRecord]:
+    """Return whether `Handler.handle` has just returned a copy of a record, in which its filters have changed the text.
+
+    Only this result shows what they did, since calling a filter again would disturb one that has state.
+    """
+    if isinstance(result, logging.LogRecord) and result is not record:
+        with suppress(Exception):  # The handler has reported a bad format string.
+            return format_record(result) != format_record(record)
+    return False
+
+
+def format_record(record: logging.LogRecord) -> str:
+    """Return a record's text in the default format, without caching any of it in the record."""
+    return _FORMATTER.format(copy.copy(record))
 
 
 def _has_output(handlers: list[logging.Handler]) -> bool:

@@ -49,6 +49,13 @@ def fails(token: str):
 def talks(token: Annotated[str, Param(secret=True)]):
     fails(token).after(threaded("a", name="a"), threaded("b", name="b"), looped(), isolated())
 """
+MASKS_A_COPY = """
+def mask(record):
+    return logging.makeLogRecord(vars(record) | {"args": ("***",)}) if record.name == "app" else record
+
+logging.basicConfig(filename="app.log", level="INFO")
+logging.root.handlers[-1].addFilter(mask)
+"""
 DEFAULT = ["INFO:app:hello {}", "WARNING:app:pooled {}"]
 
 
@@ -59,6 +66,7 @@ DEFAULT = ["INFO:app:hello {}", "WARNING:app:pooled {}"]
         ("logging.basicConfig(filename='app.log', level='DEBUG')", DEFAULT),
         ("logging.basicConfig(format='> %(message)s')", ["> hello {}", "> pooled {}"]),
         ("logging.basicConfig(level='WARNING')", DEFAULT[1:]),
+        pytest.param(MASKS_A_COPY, ["INFO:app:hello ***", "WARNING:app:pooled ***"], id="masked"),
     ],
 )
 def test_records_and_tracebacks_reach_their_step_once(tmp_path, setup, expected):
