@@ -190,7 +190,7 @@ class BorrowedProcess:
             wrappers = None
             if self._spec.around_step and not is_validator(attempt.assignment.node.name):
                 context = context or await make_context(attempt, function, bound)
-                wrappers = Wrappers(self._spec.around_step, context)
+                wrappers = Wrappers(self._spec.around_step, context, attempt.record_late_error)
             await prepare_call(attempt, function, bound, context if function.context else None)
             if not function.is_async:
                 step.slot = step.slot or ThreadSlot(attempt.resources.thread_slots)

@@ -67,6 +67,10 @@ NESTED_STORE_HINT = (
     "a step cannot keep runs in its flow's directory: await the other flow in the function of an async flow, "
     "or start it there with `await graft.astart(…)`"
 )
+_LATE_ERROR_HINT = (
+    "the task had returned when an `around_step` manager raised this; "
+    "a manager that has rolled back the task's effect can raise `graft.NoEffect`"
+)
 _DENIED = re.compile(
     "permission(?!error)|EACCES|read-?only|(unable to|cannot|could not) (open|create|write)", re.IGNORECASE
 )
@@ -162,6 +166,7 @@ class RunningAttempt:
         self._emitter: Emitter | None = None
         self._has_discarded_chunks = False
         self._has_committed = False
+        self._has_failed_after_effect = False
         is_trial = assignment.is_check and is_function(assignment.node)  # see `graft.engine.driver.trials`
         self._log: StepLog | None = NO_LOG if is_trial else None
         self._seconds_left = math.inf  # while the timeout is paused
@@ -476,6 +481,11 @@ class RunningAttempt:
         """Record that a transaction of the step has committed, so that even a failure needs its undo. Thread-safe."""
         self._has_committed = True
 
+    def record_late_error(self) -> None:
+        """Record that an `around_step` manager has raised after the function had returned. Thread-safe."""
+        # Any other step may be repeated, as it must be if the manager has failed to commit its work.
+        self._has_failed_after_effect = self.assignment.node.effect == "once"
+
     # Outcomes
 
     def failed(self, failure: StepFailure) -> Outcome:
@@ -486,7 +496,9 @@ class RunningAttempt:
             failure = StepFailure(UNUSABLE_RESULT, title, detail)
         if isinstance(failure, AttemptLost):
             return Outcome("lost", error=self.record(failure), lacks=failure.missing_blob)
-        if isinstance(failure, StepSkipped):
+        if self._has_failed_after_effect:
+            failure.detail = f"{failure.detail}\n{_LATE_ERROR_HINT}".lstrip("\n")
+        elif isinstance(failure, StepSkipped):
             status: OutcomeStatus = "deferred" if isinstance(failure, StepDeferred) else "skipped"
             return Outcome(status, error=self.record(failure))
 
@@ -514,8 +526,8 @@ class RunningAttempt:
             self.record(failure),
             failure.retry_after_ms,
             is_permanent=is_permanent,
-            is_in_doubt=self._is_in_doubt(failure),
-            had_no_effect=self._had_no_effect(failure),
+            is_in_doubt=self._has_failed_after_effect or self._is_in_doubt(failure),
+            had_no_effect=not self._has_failed_after_effect and self._had_no_effect(failure),
             has_committed=self._has_committed,
         )
 
@@ -606,6 +618,7 @@ class RunningAttempt:
             attempt=self.assignment.attempt,
             cause=failure.cause,
             classes=failure.classes or msgspec.UNSET,
+            members=failure.members or msgspec.UNSET,
         )
 
     def cause(self, type: str, title: str, detail: str = "", cause: tuple[ErrorRecord, ...] = ()) -> ErrorRecord:

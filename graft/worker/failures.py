@@ -35,6 +35,7 @@ class StepFailure(Exception):
         self.retry_after_ms = retry_after_ms
         self.is_trusted = is_trusted
         self.classes: tuple[str, ...] = ()  # see `ErrorRecord.classes`
+        self.members: tuple[ErrorRecord, ...] = ()  # see `ErrorRecord.members`
         self.exception: BaseException | None = None  # what the step's code raised
         self.group: BaseException | None = None  # of that one exception, if the code raised it like this
 

@@ -17,6 +17,7 @@ import pytest
 import sniffio
 import trio
 
+import graft
 from graft.apps.worker import running_worker_spec
 from graft.plan.actions import RunAction
 from graft.worker.python.library_hooks import hook_libraries
@@ -336,6 +337,34 @@ async def test_an_error_of_a_manager_fails_the_step(tmp_path, function, when):
     async with open_app_bench(tmp_path, around_step=[transaction]) as bench:
         assert error(await bench.step(function, {"fails": False})).title == f"OSError: {when}"
     assert len(shared.events) == (when == "exit")
+
+
+@pytest.mark.parametrize("function", [reads_tenant, async_reads_tenant])
+@pytest.mark.parametrize(
+    ("effect", "when", "raised", "is_in_doubt"),
+    [
+        ("once", "exit", KeyError, True),
+        ("once", "exit", ConnectionRefusedError, True),
+        ("once", "exit", graft.Skip, True),
+        ("once", "exit", graft.NoEffect, False),
+        ("once", "enter", KeyError, False),
+        ("idempotent", "exit", KeyError, False),
+    ],
+)
+async def test_a_once_step_is_in_doubt_if_a_manager_raises_after_it_has_returned(
+    tmp_path, function, effect, when, raised, is_in_doubt
+):
+    @contextmanager
+    def metrics(ctx):
+        if when == "exit":
+            yield
+        raise raised("no metrics")
+
+    async with open_app_bench(tmp_path, around_step=[metrics]) as bench:
+        outcome = await bench.step(function, {"fails": False}, effect=effect)
+    assert (outcome.status, outcome.error.type) == ("failed", f"python.{raised.__name__}")
+    assert outcome.is_in_doubt == is_in_doubt
+    assert outcome.had_no_effect == (raised is graft.NoEffect)
 
 
 async def test_a_manager_stays_open_while_a_returned_coroutine_runs(tmp_path):

@@ -140,7 +140,7 @@ async def _run_step(
         if context is not None:
             call.is_in_wrapper = True
             invoke = partial(_call_inside_wrappers, call, invoke)
-            invoke = _wrap(invoke, Wrappers(wrappers, context), thread, sandbox)
+            invoke = _wrap(invoke, Wrappers(wrappers, context, attempt.record_late_error), thread, sandbox)
         if not closure and (code := getattr(inspect.unwrap(function.function), "__code__", None)):
             call.definition = f" in the function at {os.path.basename(code.co_filename)}:{code.co_firstlineno}"
         if on_asyncio:

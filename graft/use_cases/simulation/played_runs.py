@@ -324,7 +324,7 @@ class PlayedWorld(CaseWorld):
             return None
         if is_real and self._app.is_needed and not is_validator(node.name):
             context = context or run_sync(make_context(attempt, function, bound))
-            value = self._call_in_app(function, action, bound, context, base)
+            value = self._call_in_app(attempt, function, action, bound, context)
         elif is_real:
             value = _complete(function.call(bound, context), lambda: uses_asyncio(function, base, action.event_loop))
         elif callable(mock):
@@ -340,7 +340,12 @@ class PlayedWorld(CaseWorld):
         return Outcome("succeeded", data, state=attempt.state, adds=attempt.adds)
 
     def _call_in_app(
-        self, function: PythonFunction, action: PythonAction, bound: dict[str, Any], context: Context, base: Path
+        self,
+        attempt: InlineAttempt,
+        function: PythonFunction,
+        action: PythonAction,
+        bound: dict[str, Any],
+        context: Context,
     ) -> Any:
         """Call a real task as a worker of its app does, except that a `def` function stays in the test's thread."""
         try:
@@ -348,11 +353,12 @@ class PlayedWorld(CaseWorld):
         except Exception as error:
             self.failure = self.failure or error
             raise
-        with self._app.wrappers() as wrappers:
-            wrapped = WrappedFunction(partial(function.call, bound, context), Wrappers(wrappers, context), loop)
+        with self._app.wrappers() as functions:
+            wrappers = Wrappers(functions, context, attempt.record_late_error)
+            wrapped = WrappedFunction(partial(function.call, bound, context), wrappers, loop)
             if not function.is_async:
                 return copy_context().run(wrapped.run_in_thread)
-            if not uses_asyncio(function, base, action.event_loop, is_in_app=True, is_wrapped=True):
+            if not uses_asyncio(function, attempt.assignment.base, action.event_loop, is_in_app=True, is_wrapped=True):
                 return _complete(wrapped.run_on_loop(), lambda: False)
             call = loop.start(wrapped.run_on_loop)
             call.block()

@@ -28,6 +28,8 @@ from typing import Any, NamedTuple
 import outcome
 
 from graft.usercode.context import Context
+from graft.usercode.outcomes import NoEffect
+from graft.usercode.raised_exceptions import as_raised
 from graft.worker.python.loop_calls import Call, EventLoop, start_in_thread
 
 AroundStep = Callable[[Context], AbstractContextManager[object] | AbstractAsyncContextManager[object]]
@@ -39,6 +41,8 @@ class Wrappers(NamedTuple):
 
     functions: Sequence[AroundStep]
     context: Context
+    # Called if a manager raises after the function has returned, unless that rules out its effect.
+    on_late_error: Callable[[], None]
 
 
 class Invocation:
@@ -83,11 +87,13 @@ class WrappedFunction:
         self._wrappers = wrappers
         self._loop = loop
         self._block = block
+        self._has_returned = False
         self.is_cancelled = False
         self.awaiting: Call | None = None  # the call that awaits what a `def` function has returned
 
     async def run_on_loop(self) -> Any:
         async with AsyncExitStack() as stack:
+            stack.push(self._report_late_error)
             for manager in self._create_managers():
                 if isinstance(manager, AbstractAsyncContextManager):
                     await manager.__aenter__()
@@ -99,6 +105,7 @@ class WrappedFunction:
 
     def run_in_thread(self) -> Any:
         with ExitStack() as stack:
+            stack.push(self._report_late_error)
             for manager in self._create_managers():
                 if isinstance(manager, AbstractAsyncContextManager) and not isinstance(manager, AbstractContextManager):
                     manager = held_on_loop(manager, self._loop, self._block)
@@ -114,9 +121,16 @@ class WrappedFunction:
 
     def _show(self, result: Any) -> Any:
         """Make the function's result visible to the managers before they exit, and return it."""
+        self._has_returned = True
         if self._wrappers is not None:
             self._wrappers.context._call.result = result
         return result
+
+    def _report_late_error(self, _class: object, error: BaseException | None, _traceback: object) -> None:
+        if self._wrappers is None or error is None:
+            return
+        if self._has_returned and not isinstance(as_raised(error), NoEffect):
+            self._wrappers.on_late_error()
 
     def _await_from_thread(self, awaitable: Awaitable[Any]) -> Any:
         call = self._loop.start(lambda: awaitable)
