@@ -78,7 +78,11 @@ def may_retry(retry: Retry | None, attempt: int, error: ErrorRecord, rules: int)
 
 
 def is_retryable(retry: Retry, error: ErrorRecord) -> bool:
-    return error.matches(retry.on) and not error.matches(retry.never)
+    """Return whether a policy covers an error. A retry repeats the work behind all members of an exception group."""
+    members = error.members or (error,)
+    if error.matches(retry.never) or any(member.matches(retry.never) for member in members):
+        return False
+    return error.matches(retry.on) or all(member.matches(retry.on) for member in members)
 
 
 def may_park(retry: Retry | None, error: ErrorRecord) -> bool:

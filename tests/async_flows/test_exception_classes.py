@@ -10,6 +10,7 @@ import requests
 
 import graft
 from graft import Retry, flow, scope, task
+from graft.engine.commands import RULES
 from graft.errors import RunConflict
 from graft.plan import ErrorRecord
 from graft.plan.error_types import matches_class
@@ -22,6 +23,11 @@ from tests.async_flows.sites import local, probe, steady_clock  # noqa: F401
 shop = graft.App("exception-classes")
 UNRELATED = type("Quota", (type("Error", (Exception,), {}),), {})()
 
+
+def grouped(*errors):
+    return ExceptionGroup("requests", errors)
+
+
 # The error, the policy, and the number of attempts.
 CASES = {
     "on": (smtplib.SMTPServerDisconnected(), {"on": [OSError]}, 3),
@@ -30,6 +36,12 @@ CASES = {
     "unrelated": (UNRELATED, {"on": [sqlite3.Error]}, 1),
     "name": (smtplib.SMTPServerDisconnected(), {"on": ["python.OSError"]}, 1),
     "reference": (smtplib.SMTPServerDisconnected(), {"on": ["python.smtplib:SMTPException"]}, 3),
+    "on all leaves": (grouped(ConnectionError(), grouped(TimeoutError(), KeyError())), {"on": [OSError, KeyError]}, 3),
+    "on leaves by name": (grouped(KeyError(), KeyError()), {"on": ["python.KeyError"]}, 3),
+    "on most leaves": (grouped(*(OSError() for _ in range(30)), KeyError()), {"on": [OSError]}, 1),
+    "on the group": (grouped(OSError(), KeyError()), {"on": [ExceptionGroup]}, 3),
+    "never a leaf": (grouped(OSError(), grouped(OSError(), KeyError())), {"never": [LookupError]}, 1),
+    "never the group": (grouped(OSError(), OSError()), {"on": [OSError], "never": [ExceptionGroup]}, 1),
 }
 ATTEMPTS = [attempts for *_, attempts in CASES.values()]
 
@@ -74,6 +86,17 @@ def attempts():
 async def test_a_retry_matches_subclasses(local, function):
     assert (await local.end(await local.start(function))).status == "succeeded"
     assert attempts() == ATTEMPTS
+
+
+async def test_a_cluster_with_older_members_matches_only_the_group(local, monkeypatch):
+    monkeypatch.setattr("graft.engine.driver.attempts.rules_for", lambda version: RULES + 1)
+    await local.fail(sends_group)
+    assert probe.calls == ["on all leaves"]
+
+
+@flow
+async def sends_group():
+    await call("on all leaves")
 
 
 def test_a_retry_matches_subclasses_in_an_app():

@@ -244,6 +244,8 @@ class _StepReader:
             return outcome
         if not error.type.startswith("python."):
             return outcome
+        if error.type == "python.ExceptionGroup":  # It lacks the members too.
+            return replace(outcome, error=evolve(error, members=(ErrorRecord(node.retry.on[0], ""),)))
         return replace(outcome, error=evolve(error, classes=tuple(filter(is_class_pattern, node.retry.on))))
 
     def answer(self, path: str) -> KnownOutcome | None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import linecache
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import cache
 from pathlib import Path
 from types import FrameType, TracebackType
@@ -44,6 +44,8 @@ def to_failure(error: BaseException, base: Path, make_cause: MakeCause, prefix: 
     detail = "\n".join(filter(None, (_remaining_lines(error), format_frames(error.__traceback__, base), _hint(error))))
     failure = StepFailure(_type(error), prefix + _title(error), detail, cause=_causes(error, base, make_cause, 1))
     failure.classes = classes_of(type(error))
+    if isinstance(error, BaseExceptionGroup):
+        failure.members = tuple({member.classes: member for member in _members(error)}.values())
     failure.exception, failure.group = error, group if isinstance(group, BaseExceptionGroup) else None
     return failure
 
@@ -57,6 +59,15 @@ def classify_exception(error: BaseException, base: Path, make_cause: MakeCause) 
         kind = StepDeferred if isinstance(raised, CannotStart) else StepSkipped
         return kind(_type(raised), _message(raised).strip().partition("\n")[0], _remaining_lines(raised))
     return to_failure(error, base, make_cause)
+
+
+def _members(group: BaseExceptionGroup[BaseException]) -> Iterator[ErrorRecord]:
+    """Yield a record for each exception in a group, however deeply it is nested."""
+    for error in map(as_raised, group.exceptions):
+        if isinstance(error, BaseExceptionGroup):
+            yield from _members(error)
+        else:
+            yield ErrorRecord(_type(error), "", classes=classes_of(type(error)))
 
 
 def _causes(error: BaseException, base: Path, make_cause: MakeCause, depth: int) -> tuple[ErrorRecord, ...]:
