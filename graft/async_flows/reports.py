@@ -12,12 +12,13 @@ import msgspec
 from msgspec.structs import replace
 
 from graft.agent_step_records import NOTE_ARGUMENT
-from graft.async_flows.exceptions import FlowError, position_of
+from graft.async_flows.exceptions import FlowError, chain_of, position_of
 from graft.async_flows.flow_run import Ending, FlowRun
 from graft.async_flows.peers.recording import describe_operation
 from graft.async_flows.pending import StepCall
 from graft.async_flows.replay.divergence import InvalidOptions
 from graft.async_flows.services import Services
+from graft.async_flows.source_lines import is_raised_by_project
 from graft.async_flows.specs import PeerCall
 from graft.async_flows.step_loop import StepLoop, digest_of
 from graft.async_flows.values.conversions import Conversions
@@ -109,7 +110,9 @@ def finish(header: Activation, loop: StepLoop, ending: Ending) -> Report:
         header, cancels=cancels, published=sent.published, replies=sent.replies, set_aside=sent.set_aside
     )
     if ending.status == "failed":
-        return Report("failed", replace(activation, failed_at=position_of(ending.error)), error=ending.error)
+        is_bug = ending.error is not None and not any(map(is_raised_by_project, chain_of(ending.error)))
+        activation = replace(activation, failed_at=position_of(ending.error), is_bug=is_bug)
+        return Report("failed", activation, error=ending.error)
     if ending.status == "restarted":
         return Report("succeeded", replace(activation, restarts=True), ending.value)
     return Report(ending.status, activation, ending.value)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from dis import opname
 from functools import cache
 from traceback import walk_tb
 from types import AsyncGeneratorType, CodeType, FrameType
@@ -57,6 +58,17 @@ def raising_line(error: BaseException) -> str:
     frames = (entry for entry in walk_tb(error.__traceback__) if not _is_runtime(entry[0]))
     lines = [project_line(frame.f_code.co_filename, number) for frame, number in frames]
     return next(filter(None, reversed(lines)), "")
+
+
+def is_raised_by_project(error: BaseException) -> bool:
+    """Return whether an exception began at a `raise` or an `assert` of the project, and so was intended."""
+    entry = error.__traceback__
+    while entry is not None and entry.tb_next is not None:
+        entry = entry.tb_next
+    if entry is None or _is_runtime(entry.tb_frame):
+        return False
+    code = entry.tb_frame.f_code
+    return opname[code.co_code[entry.tb_lasti]] == "RAISE_VARARGS" and _is_project_file(code.co_filename)
 
 
 def project_line(file: str, number: int) -> str:

@@ -59,6 +59,7 @@ from graft.engine.records import (
     value_key,
 )
 from graft.engine.replay_rules import (
+    BUG_RULES,
     CALL_DETAIL_RULES,
     CONVERSION_RULES,
     FLOW_WARNING_RULES,
@@ -141,6 +142,7 @@ def start_epoch(s: State, scope: Scope, history: History, journal: Journal, entr
     s.set_journal(scope, journal)
     history = history._replace(epoch=history.epoch + 1, consumed=0, failed_at=0, receipts=(), length=0)
     _set_history(s, scope, history)
+    scope.has_bug = False
     for entry in entries:
         append(s, scope, entry)
 
@@ -267,6 +269,7 @@ def _record_return(s: State, scope: Scope, step: Step, command: AttemptSettled, 
 def _record_exception(s: State, scope: Scope, step: Step, command: AttemptSettled, activation: Activation) -> None:
     """Finish a function that has raised an exception. If the command has no error, that was its cancellation."""
     _set_history(s, scope, history_of(scope)._replace(failed_at=activation.failed_at, seed=activation.seed))
+    scope.has_bug = activation.is_bug and s.meta.rules >= BUG_RULES
     error = command.error
     if error is None:
         steps.finish(s, step, "cancelled", scope.reason, error=None)

@@ -20,7 +20,7 @@ from graft.statuses import FINAL
 
 
 async def check_reopening(
-    host: Host, run: Run, path: str, by: str, roles: frozenset[str] | None, *, force: bool
+    host: Host, run: Run, path: str, by: str, roles: frozenset[str] | None, *, force: bool, is_upgrade: bool
 ) -> list[GrantRetries]:
     """Return the commands that extend the retry of a run to its failed descendants. Raises RunConflict or Denied.
 
@@ -29,7 +29,7 @@ async def check_reopening(
     if run.status not in FINAL:
         return []
     state = RunState(host.view, host.values, run)
-    own_refusal = None if force else find_refusal(state, path)
+    own_refusal = None if force else find_refusal(state, path, is_upgrade=is_upgrade)
     authorize = partial(check_move_approvals, host, caller=by, roles=roles)
     children = await retried_children(state, path, trio.lowlevel.checkpoint, authorize, force=force)
     if refusal := combine_refusals(own_refusal, children):

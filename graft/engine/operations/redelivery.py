@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from graft.engine import calls
 from graft.engine.operations import answers, interaction
@@ -15,6 +15,8 @@ from graft.engine.records import NONE, UNDO, BufferedAnswer, Run, Scope, Step
 from graft.engine.replay_rules import REWIND_RULES
 from graft.engine.state import State
 from graft.plan.actions import FailAction, WaitAction
+
+type Cause = Literal["bug", "decision"]
 
 
 class Wait(NamedTuple):
@@ -63,29 +65,41 @@ def _waits_in(s: State, scope: Scope, by_scope: dict[int, list[Step]], *, is_asy
             yield step
 
 
-def count_returnable(s: State, run: Run, waits: list[Wait], from_step: tuple[int, int] | None) -> int:
+def count_returnable(
+    s: State, run: Run, waits: list[Wait], from_step: tuple[int, int] | None, *, has_new_code: bool
+) -> int:
     """Return how many of a finished run's `waits`, from the first on, would get their messages back."""
-    if run.status == "succeeded" or _has_raised(s, s.scopes[run.no, 0], _current_steps(s, run)):
+    if run.status == "succeeded" or (_list_exceptions(s, run) and not (has_new_code and has_ended_by_bug(s, run))):
         return 0
     named = (index for index, (step, _) in enumerate(waits) if (step.scope, step.ordinal) == from_step)
     return next(named, len(waits))
 
 
-def _has_raised(s: State, scope: Scope, by_scope: dict[int, list[Step]]) -> bool:
-    """Return whether a scope has failed by the decision of a flow or a sub-flow, and not because of a step."""
+def has_ended_by_bug(s: State, run: Run) -> bool:
+    """Return whether a run has failed by exceptions of its flows, none of which was intended."""
+    return set(_list_exceptions(s, run)) == {"bug"}
+
+
+def _list_exceptions(s: State, run: Run) -> list[Cause]:
+    """Return the cause of each exception by which a flow or a sub-flow, and not a step, has ended a run."""
+    return list(_exceptions_in(s, s.scopes[run.no, 0], _current_steps(s, run)))
+
+
+def _exceptions_in(s: State, scope: Scope, by_scope: dict[int, list[Step]]) -> Iterator[Cause]:
     if scope.outcome != "failed":
-        return False
-    causes = [step for step in by_scope[scope.no] if step.status == "failed"]
+        return
+    failed = [step for step in by_scope[scope.no] if step.status == "failed"]
     if scope.history is not None:
         if not scope.history.failed_at:
-            return True
+            yield "bug" if scope.has_bug else "decision"
+            return
         finished_at = s.journal_of(scope).finish_positions()
-        causes = [step for step in causes if finished_at.get(step.ordinal) == scope.history.failed_at]
-    return any(
-        isinstance(s.node_of(step).action, FailAction)
-        or (step.child != NONE and _has_raised(s, s.scopes[step.run, step.child], by_scope))
-        for step in causes
-    )
+        failed = [step for step in failed if finished_at.get(step.ordinal) == scope.history.failed_at]
+    for step in failed:
+        if isinstance(s.node_of(step).action, FailAction):
+            yield "decision"
+        elif step.child != NONE:
+            yield from _exceptions_in(s, s.scopes[step.run, step.child], by_scope)
 
 
 def redeliver(s: State, run: Run, waits: list[Wait], returnable: int) -> list[Wait]:

@@ -38,6 +38,11 @@ def _current_release(s: State, run: Run) -> Release | None:
     return s.releases[release_key(app.name, app.current)]
 
 
+def is_behind(s: State, run: Run) -> bool:
+    """Return whether a run belongs to a release of an app other than the current one."""
+    return _current_release(s, run) is not None
+
+
 def may_follow(s: State, step: Step) -> bool:
     """Return whether the run of a step that has no worker should continue on the current release."""
     run = s.run_of(step)

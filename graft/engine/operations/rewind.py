@@ -37,6 +37,7 @@ if                                                                      the mess
 ======================================================================  ==============================================
 the run is parked                                                       returns to the mailbox.
 the user has named this wait, or one that ended before it               is dropped and named, and its id is free again.
+an unintended exception has ended the run, and its code changes         returns, if need be after the user's consent.
 a flow has ended the run itself, by returning or raising                is dropped too: it would do the same again.
 a step's failure, a timeout or a cancellation has ended the run         returns to the mailbox.
 ======================================================================  ==============================================
