@@ -35,6 +35,7 @@ from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
 from graft.engine.effects import Happened
 from graft.engine.journal import Journal
+from graft.engine.operations import item_keys
 from graft.engine.operations.answers import addressee
 from graft.engine.operations.releases import awaits_code
 from graft.engine.operations.rewind import ending_position, is_cleanup
@@ -47,7 +48,7 @@ from graft.namespaces import unqualified
 from graft.plan import Node, Plan, plan_hash
 from graft.plan.apps import split_app_base
 from graft.plan.artifacts import is_file
-from graft.plan.calls import MAX_TEXT
+from graft.plan.calls import MAX_TEXT, item_keys_hint
 from graft.plan.error_types import UNPLACEABLE_ERROR
 from graft.plan.migration import as_written
 from graft.plan.spilled import MARK, decode_stored
@@ -617,6 +618,8 @@ def blocking_reason(
         return None
     if run.paused == "internal":
         return f"internal: {run.reason}"
+    if item_keys.is_asked(run):
+        return f"a choice of idempotency keys: {item_keys_hint(run.id)}"
     live: Iterable[Step] = (step for step in steps if step.status not in FINAL and step.status != "pending")
     if run.paused == STORE_FULL:
         live = list(live)

@@ -110,6 +110,7 @@ def test_a_map_waits_for_a_choice_before_another_record_gets_a_used_key(graft, w
     assert "without `each_key`, ship[0] may be changed or new" in result.err
     assert "graft choose-keys new r" in result.err
     assert "graft choose-keys old r" in graft("inbox").out
+    assert "choose-keys" in json.loads(graft("runs", "--json").out)["waiting"]
 
     # Neither a resume nor the choice for all restored runs answers the question.
     assert "no run needs a choice" in graft("choose-keys", "old", "--all").err
