@@ -81,16 +81,22 @@ def _narrowed(flow: Plan, targets: Mapping[int, Iterable[str]], placeholder: Nod
 def _with_optional_params(plan: Plan, given: Iterable[str]) -> Plan:
     """Make the required params optional, and remove their validators, unless they are read or `given`."""
     names = {param.name for param in plan.root.params}
-    unread = {param.name for param in plan.root.params if param.is_required} - {*given} - _params_in_use(plan)
+    unread = {param.name for param in plan.root.params if param.is_required} - {*given}
+    unread -= _params_in_use(plan, [retain_validators(plan.root, ()), plan.hooks])
     params = tuple(evolve(param, is_optional=True) if param.name in unread else param for param in plan.root.params)
     root = retain_validators(evolve(plan.root, params=params), names - unread)
     return evolve(plan, blocks=(root, *plan.blocks[1:]))
 
 
-def _params_in_use(plan: Plan) -> set[str]:
-    """Return the params that a run of `plan` may read, other than to validate them."""
+def params_behind(plan: Plan, names: Iterable[str]) -> set[str]:
+    """Return the params that decide the results of root nodes: those that they and their ancestors may read."""
+    graph = _Dependencies(plan.root)
+    return _params_in_use(plan, [graph.nodes[name] for name in graph.closure(graph.nodes.keys() & names)])
+
+
+def _params_in_use(plan: Plan, pending: list[Any]) -> set[str]:
+    """Return the params that the given parts of `plan` may read."""
     names: set[str] = set()
-    pending: list[Any] = [retain_validators(plan.root, ()), plan.hooks]
     while pending:
         match part := pending.pop():
             case ("attr", ("var", "params"), name):

@@ -23,15 +23,17 @@ async def check_reused_results(runs: RunReader, run_id: str, root: BlockGraph, r
     followers = root.descendants({root.ordinals[path] for path in paths if path in root.ordinals})
     paths.update(root.nodes[ordinal].name for ordinal in followers)
     retained = (step for top in view.steps if top.path not in paths for step in (top, *top.children))
-    check = ReuseCheck(view.plan, (step for step in retained if step.reason == REUSED and step.path not in paths))
+    check = ReuseCheck(view, (step for step in retained if step.reason == REUSED and step.path not in paths))
     if not check.is_needed:
         return
     async with aclosing(runs.search(RunQuery(name=view.name), now=0)) as candidates:
         async for _, other in candidates:
             await trio.lowlevel.checkpoint()
             with suppress(UnknownRun):  # removed meanwhile
-                if other and check.concerns(other) and runs.run_view(other.run_id, brief=True).params == view.params:
-                    check.read(runs.events(other.run_id))
+                if not (other and check.concerns(other)):
+                    continue
+                if shared := check.shared_with(runs.run_view(other.run_id, brief=True)):
+                    check.read(runs.events(other.run_id), shared)
     for path, undoer in check.undone():
         raise RunConflict(
             f"run {run_id} reuses the result of {path}, but {path} was undone in run {undoer}",

@@ -199,7 +199,8 @@ async def test_a_rerun_does_not_compare_releases_as_files_or_versions(shop):
     await shop.workers.end("r")
     await shop.workers.end("r", "failed", "exit.1", "it failed")
     await shop.client.wait("r")
-    select_ship = partial(select, shop.client, plan, {}, from_node="ship", only=None, accept_changed=False)
+    options = {"from_node": "ship", "only": None, "accept_changed": False, "check": StaleCheck()}
+    select_ship = partial(select, shop.client, plan, {}, **options)
     assert not (await select_ship(base=Path("app:shop/A"), sees_files=True)).warnings
 
     await shop.workers.connect("B", plan)

@@ -54,7 +54,7 @@ def reuse_results(run: Run, tasks: set[Task], source: Run, runs: list[Run]) -> N
     for task in tasks:
         holders = [source]
         if task.step.condition and task not in source.selected:
-            holders += [older for older in reversed(runs[: runs.index(source)]) if older.mode == run.mode]
+            holders += [older for older in reversed(runs[: runs.index(source)]) if older.mode == source.mode]
         results = [holder.results[task] for holder in holders if task in holder.results]
         if results:
             run.results[task] = results[0]

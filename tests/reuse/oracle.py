@@ -10,7 +10,7 @@ import re
 from dataclasses import dataclass
 
 from graft.engine.possible_effects import NOT_UNDONE, UNRESOLVED
-from graft.statuses import NOT_SELECTED
+from graft.statuses import NOT_SELECTED, REUSED
 from tests.reuse import model
 from tests.reuse.clean_runs import (
     Files,
@@ -30,6 +30,7 @@ from tests.reuse.model import Run
 from tests.reuse.staleness import Staleness
 
 REFUSED = 2
+STALE_RERUN = "stale, so it runs again"
 OVERWRITTEN_EDIT = re.compile(r": (.*) had been edited, and (?:was|were) overwritten")
 FILE_NAME = re.compile(r"\b(?:in|out|code)\d[ab]?\.(?:src|txt|sh|py|d)\b")
 STEP_PATH = re.compile(r"\b(?:(?:group|subflow)\d(?:/step\d)?|step\d(?:\[[ab]\])?)(?![\w.]\w)")
@@ -76,6 +77,12 @@ class Message:
     def covers(self, files: set[str]) -> bool:
         """Return whether the message can be about one of `files`."""
         return bool(files & self.files if self.names_all_files else files)
+
+
+def _depends_on_mode(flow: Flow, tasks: set[Task]) -> bool:
+    """Return whether the param may decide the result of one of `tasks`. A sub-flow always gets it."""
+    steps = {other.step for task in flow.with_ancestors(tasks) for other in flow.tasks_of(task.step.node)}
+    return any(step.reads_param or step.condition == "param" or step.scope.startswith("subflow") for step in steps)
 
 
 def _names(task: Task) -> set[str]:
@@ -173,14 +180,26 @@ class Oracle:
         tasks = model.tasks_to_reuse(flow, command)
         if match := re.search(r"(?:reusing .* from|undone in) run (run-\d+)", observation.stderr):
             source = self._runs[match[1]]
-            if source.mode != run.mode:
+            if source.mode != run.mode and _depends_on_mode(flow, tasks):
                 raise Violation("wrong result", f"{match[1]} has another param")
             undone = {other for task in source.undone & tasks for other in flow.tasks_of(task.step.node)}
             redone = flow.with_dependents(undone) if command.option == "--from" else set()
             run.selected |= redone
             model.reuse_results(run, tasks - redone, source, list(self._runs.values()))
+        if command.option == "--from" and STALE_RERUN in observation.stderr:
+            self._add_stale_tasks(run, tasks - run.selected, observation)
         self._runs[command.run_id] = run
         return run
+
+    def _add_stale_tasks(self, run: Run, tasks: set[Task], observation: Observation) -> None:
+        """Select those of `tasks` that `--from` has not reused, which must have no effect."""
+        for task in tasks:
+            if observation.steps[task.step.node]["reason"] not in (REUSED, NOT_SELECTED):
+                result = run.results.pop(task, None)
+                if task.step.effect not in ("cached", "pure") and result and result.value is not None:
+                    raise Violation("needless rerun", f"--from has repeated {task.path}")
+                run.reused.discard(task)
+                run.selected.add(task)
 
     def _check_reruns(
         self, command: Command, observation: Observation, run: Run, staleness: Staleness, finished: set[Task]
@@ -314,10 +333,12 @@ class Oracle:
             return None
         direct = self._direct_tasks(command)
         runs = list(self._runs.values())
-        for source in reversed(runs):
+        # A run with the same param is preferred.
+        for source in sorted(runs, key=lambda run: run.mode == command.mode)[::-1]:
             left_out = {task for task in direct if source.steps.get(task.step.node, {}).get("reason") == NOT_SELECTED}
             missing = (direct - source.results.keys()) | left_out
-            if source.mode != command.mode or any(not task.step.condition for task in missing):
+            has_other_param = source.mode != command.mode and _depends_on_mode(self._flow, tasks)
+            if has_other_param or any(not task.step.condition for task in missing):
                 continue
             if missing:
                 # Whether an older run can decide on the condition is outside this model.
@@ -352,7 +373,8 @@ class Oracle:
         return staleness.stale_tasks | (staleness.doubtful_tasks if command.stale == "fail" else set())
 
     def _was_undone(self, tasks: set[Task], mode: str) -> bool:
-        return any(run.undone & tasks for run in self._runs.values() if run.mode == mode)
+        undone = ((run, task) for run in self._runs.values() for task in run.undone & tasks)
+        return any(run.mode == mode or not _depends_on_mode(self._flow, {task}) for run, task in undone)
 
 
 def _check_exit_code(

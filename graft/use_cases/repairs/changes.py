@@ -57,6 +57,10 @@ class FileChange:
         return cls(node, node, "its definition", "", is_recorded=True)
 
     @property
+    def is_certain(self) -> bool:
+        return not (self.is_suspicion or self.is_inconclusive)
+
+    @property
     def is_code(self) -> bool:
         return self.verb == "runs"
 

@@ -1,5 +1,7 @@
 """The search for the run whose results `--from` and `--only` reuse: the newest that has every required outcome.
 
+A run with equal params is preferred. Failing that, only the params behind the reused results have to be equal.
+
 A run started with `--from` or `--only` excludes nodes without evaluating them. Such a node counts as skipped only if
 the newest older run that evaluated it skipped it, and nothing that affects this decision has changed since.
 """
@@ -7,7 +9,8 @@ the newest older run that evaluated it skipped it, and nothing that affects this
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -17,12 +20,12 @@ from graft.api.bundles import is_directory_base
 from graft.api.json_records import walk_steps
 from graft.api.protocol import RunReader
 from graft.api.runs import RunView, StepView
-from graft.api.undone_results import ABANDONED, ReuseCheck, undo_targets
+from graft.api.undone_results import ABANDONED, ReuseCheck, have_same_values, undo_targets
 from graft.engine.driver.state.secret_params import mask
 from graft.errors import UsageError
 from graft.plan import Block, Plan
 from graft.plan.flow_paths import flow_path, is_other_flow
-from graft.plan.targets import omitted_nodes
+from graft.plan.targets import omitted_nodes, params_behind
 from graft.statuses import BAD, BLOCKED_BY_FAILURE, FINAL, NOT_SELECTED, REUSED
 from graft.use_cases.explanations.failures import undone_steps
 from graft.use_cases.explanations.outline import downstream_nodes, plan_path, run_nodes
@@ -48,15 +51,31 @@ class _Decisions:
 
 
 async def find_previous_run(
-    source: RunReader, plan: Plan, base: Path, params: dict[str, Any], required: set[str]
+    source: RunReader, plan: Plan, base: Path, params: dict[str, Any], required: set[str], maps: set[str]
 ) -> RunView:
-    """Return the newest run with an outcome for every `required` node, or raise UsageError."""
+    """Return the run to reuse the `required` nodes from, and some items of `maps`. Raises UsageError."""
+    params = mask(plan.root.params, params)
+    reused = required | maps
+    behind = params_behind(plan, reused)
+
+    def agrees(view: RunView) -> bool:
+        return have_same_values(view.params, params, behind | params_behind(view.plan, reused))
+
+    with suppress(UsageError):
+        return await _find_newest(source, plan, base, lambda view: view.params == params, required)
+    return await _find_newest(source, plan, base, agrees, required)
+
+
+async def _find_newest(
+    source: RunReader, plan: Plan, base: Path, matches: Callable[[RunView], bool], required: set[str]
+) -> RunView:
+    """Return the newest run that `matches` and has an outcome for every `required` node, or raise UsageError."""
     candidates: list[tuple[RunView, frozenset[str]]] = []  # newest first, with their undecided nodes
     missing: list[str] = []  # outcomes missing from the newest run
     other_path = ""  # of the newest unnamed flow in another directory
     for summary in await source.list(MAX_RUNS_SEARCHED, name=plan.name):
         view = await source.get(summary.run_id)
-        if view.params != mask(plan.root.params, params):
+        if not matches(view):
             continue
         if is_other_flow(flow_path(plan), flow_path(view.plan)) and not _has_moved(view, plan, base):
             other_path = other_path or flow_path(view.plan)
@@ -130,15 +149,15 @@ async def find_undone(
 
     Raises UsageError if it is uncertain whether an effect still stands: neither reusing nor repeating it is safe.
     """
-    check = ReuseCheck(earlier.plan, steps)
+    check = ReuseCheck(earlier, steps)
     if not check.is_needed:
         return set()
     _check_undos_finished(
         earlier, {step.path for step in steps if step.reason != REUSED}, accept_changed=accept_changed
     )
     for run in filter(check.concerns, await source.list(name=earlier.name)):
-        if run.run_id == earlier.run_id or (await source.get(run.run_id, brief=True)).params == earlier.params:
-            check.read(await source.events(run.run_id))
+        if paths := check.shared_with(await source.get(run.run_id, brief=True)):
+            check.read(await source.events(run.run_id), paths)
     undone = {path for path, run_id in check.undone() if run_id == earlier.run_id}
     for path, run_id in check.undone():
         if path not in undone:

@@ -1,7 +1,8 @@
 """Partial runs: `--up-to NODE`, and `--from NODE` and `--only NODE`, which reuse the results of an earlier run.
 
 All reused results come from a single run (`graft.use_cases.repairs.previous_run`). The nodes that produced them, their
-code and any required output files must be unchanged.
+code and any required output files must be unchanged. As in a retry, `--from` reruns a stale node with its dependents if
+all of them are cached or pure (`graft.use_cases.repairs.stale_steps`). `--only` never adds a node.
 
 NODE is a top-level node, because groups, sub-flows and maps run as a whole. The exception is a map with `each_key`:
 `--from` can name one item, such as `pick[ord_7]`, and the other results are matched by key, not by position.
@@ -12,7 +13,7 @@ An undone result is never reused: `--from` reruns its step and the dependents, a
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from shlex import quote
 from typing import Any
@@ -21,6 +22,7 @@ import attrs
 from attrs import frozen
 
 from graft.api.protocol import RunReader
+from graft.api.repairs import StaleCheck
 from graft.api.runs import RunView, StepView
 from graft.errors import UsageError
 from graft.plan import Block, Node, Plan
@@ -33,13 +35,12 @@ from graft.plan.placement import required_anchors
 from graft.plan.targets import omitted_nodes, with_targets
 from graft.plan.validators import validated_params, validator_name
 from graft.statuses import BAD, ITEM_EXPIRED, NEED_FAILED, NEED_UNANSWERED, NO_ANSWER, NOT_SELECTED
-from graft.use_cases.explanations.outline import downstream_nodes, root_name
-from graft.use_cases.repairs.changed_files import changed_files
+from graft.use_cases.explanations.outline import downstream_nodes, root_name, run_nodes, walk_nodes
 from graft.use_cases.repairs.changes import FileChange, changed_nodes, changed_results
 from graft.use_cases.repairs.previous_run import find_previous_run, find_undone, nodes_to_redo, undone_error
 from graft.use_cases.repairs.reused_types import check_reused_types
 from graft.use_cases.repairs.run_records import RunRecords, read_records, state_updates
-from graft.use_cases.repairs.stale_steps import stale_warnings
+from graft.use_cases.repairs.stale_steps import describe_changes, find_changes, may_rerun_unasked, stale_warnings
 from graft.utilities.suggestions import closest
 
 MAX_SHOWN_NODES = 8
@@ -62,6 +63,7 @@ class Selection:
     warnings: tuple[str, ...] = ()
     given_updates: dict[str, Any] = attrs.Factory(dict)  # this and the next are as in `Start`
     inherited: bytes = b""
+    stale: Sequence[FileChange] = ()  # the changes for which further nodes run
 
     @property
     def reused_summary(self) -> str:
@@ -70,6 +72,9 @@ class Selection:
         names = [path for path in self.given if "[" not in path]
         names += [f"{count} item{'s' * (count != 1)} of {name}" for name, count in items.items()]
         return ", ".join(names) or "no node"
+
+    def describe_stale(self) -> Iterator[str]:
+        return (f"stale, so it runs again: {text}" for text in describe_changes(self.stale))
 
 
 def select_targets(flow: Plan, targets: Sequence[str], given: Iterable[str] = ()) -> Selection:
@@ -102,6 +107,7 @@ async def select(
     only: str | None,
     accept_changed: bool,
     sees_files: bool,
+    check: StaleCheck,
 ) -> Selection:
     """Select the nodes to run and fetch the results to reuse.
 
@@ -135,7 +141,7 @@ async def select(
     if not required and not is_item:  # Nothing is reused, so no earlier run has to exist.
         return Selection(plan, _ordered(block, chosen), {}, _ordered(block, rest), None)
 
-    earlier = await find_previous_run(source, plan, base, params, required)
+    earlier = await find_previous_run(source, plan, base, params, required, {name} if is_item else set())
     items = _other_items(earlier, name, path) if is_item else []
     # These pass no result to the new run, but the required results were computed from theirs.
     indirect = {node for node in rest if name in downstream_nodes(block, node)}
@@ -153,20 +159,36 @@ async def select(
     redo = nodes_to_redo(earlier, block, undone & required, chosen)
     chosen = chosen | redo
     required = required - redo
+    indirect = indirect - chosen
 
     is_app = split_app_base(str(base)) is not None  # Only its workers have its code and files.
     records = await read_records(source, earlier)
-    sources = required | (indirect - chosen)
     item_paths = set() if name in redo else {item.path for item in items} - undone
 
     def remedy(node: str) -> str:
         # With `--only`, the user does not want the later nodes, and `node` may be outside the flow's `targets`.
         return f"--from {node}" if only is None else f"--up-to {name}"
 
-    warnings: tuple[str, ...] = ()
+    stale: list[FileChange] = []
+    changes: list[FileChange] = []
+    # A node that reruns no longer accounts for its changes to files, which can make further nodes stale.
+    while not accept_changed:
+        direct = _ordered(block, {*required, name} if item_paths else required)
+        changes = await _find_changes(source, records, plan, base, check, direct, required | indirect, item_paths)
+        certain = [change for change in changes if change.is_certain]
+        if not certain:
+            break
+        roots = {root_name(change.node) for change in certain}
+        added = roots.union(*(downstream_nodes(block, root) for root in roots))
+        repeated = added & {*direct}
+        if only is not None or not repeated >= roots or not _may_rerun_unasked(earlier, plan, repeated):
+            raise _stale_error(earlier, block, [*stale, *certain], remedy)
+        stale += certain
+        chosen = chosen | repeated
+        required = required - repeated
+        item_paths = set() if name in repeated else item_paths
+    sources = required | indirect
     if not accept_changed:
-        direct = _ordered(block, {*required, name} if is_item else required)
-        warnings = await _check_unchanged(source, records, plan, base, direct, sources, item_paths, remedy)
         await check_reused_types(source, earlier, plan, None if is_app else base, required, "--accept-changed")
     steps = {step.path: step for step in earlier.steps}
     required_steps = [steps[node] for node in _ordered(block, required)]
@@ -184,9 +206,10 @@ async def select(
         _ordered(block, rest | skipped),
         earlier,
         tuple(sorted(undone)),
-        warnings,
+        tuple(stale_warnings(changes, lambda step: remedy(root_name(step)))),
         state_updates(records, plan, sources, item_paths),
         records.bequeath(sources, item_paths),
+        stale,
     )
 
 
@@ -242,25 +265,24 @@ def _other_items(earlier: RunView, name: str, path: str) -> list[StepView]:
     return [item for item in items if item.status == "succeeded" and item.path != path]
 
 
-async def _check_unchanged(
+async def _find_changes(
     source: RunReader,
     records: RunRecords,
     plan: Plan,
     base: Path,
+    check: StaleCheck,
     direct: tuple[str, ...],
     sources: set[str],
     items: set[str],
-    remedy: Callable[[str], str],
-) -> tuple[str, ...]:
-    """Raise UsageError if a reused node or its inputs were edited. Return warnings for changes that may be harmless.
+) -> list[FileChange]:
+    """Return the changes to the reused nodes and their inputs. Raises UsageError if those of an app cannot be known.
 
     `direct` has the nodes whose results or `items` the run gets, and `sources` all from which they were computed.
-    `remedy` returns the option that recomputes a node.
     """
     earlier = records.run
     nodes = changed_nodes(earlier.plan, plan, direct)
     has_app = any(map(split_app_base, (str(base), earlier.flow_base)))
-    if has_app and not nodes and str(base) != earlier.flow_base:
+    if has_app and direct and str(base) != earlier.flow_base:
         raise UsageError(
             f"run {earlier.run_id}, whose results would be reused, used another release, whose code may differ",
             hint="run the whole flow, or reuse the results anyway with --accept-changed",
@@ -269,20 +291,25 @@ async def _check_unchanged(
     def is_unused(path: str) -> bool:
         return root_name(path) in nodes or not (root_name(path) in sources or path.partition("/")[0] in items)
 
-    changes = [] if has_app else await changed_files(source, records, base, is_unused)
-    edited = records.changed_definitions(plan, sources)
-    changes += (FileChange.of_definition(name) for name in edited if name not in nodes)
-    certain = (change for change in changes if not (change.is_suspicion or change.is_inconclusive))
-    edits = {root_name(change.node): change for change in certain}
-    if nodes or edits:
-        what = [f"the definition of {name}" for name in nodes]
-        what += [attrs.evolve(change, node=name, step=name).text for name, change in edits.items()]
-        raise UsageError(
-            f"{' and '.join(what)} changed after run {earlier.run_id}, whose results would be reused",
-            hint=f"rerun with {remedy(_ordered(plan.root, {*nodes, *edits})[0])}, or reuse the "
-            "results anyway with --accept-changed",
-        )
-    return tuple(stale_warnings(changes, lambda step: remedy(root_name(step))))
+    edited = dict.fromkeys([*nodes, *records.changed_definitions(plan, sources)])
+    changes = [] if has_app else await find_changes(source, earlier, records, base, check, is_unused)
+    return [*map(FileChange.of_definition, edited), *changes]
+
+
+def _may_rerun_unasked(earlier: RunView, plan: Plan, roots: set[str]) -> bool:
+    """Return whether these root nodes have no effect, both as they ran and as they are now."""
+    ran = roots - {step.path for step in earlier.steps if step.status == "skipped"}
+    nodes = [*run_nodes(earlier).items(), *((path, node) for path, node, _ in walk_nodes(plan, plan.root))]
+    return all(may_rerun_unasked(node) for path, node in nodes if root_name(path) in ran)
+
+
+def _stale_error(earlier: RunView, block: Block, changes: list[FileChange], remedy: Callable[[str], str]) -> UsageError:
+    edits = {root_name(change.node): change for change in changes}
+    what = (attrs.evolve(change, node=name, step=name).text for name, change in edits.items())
+    return UsageError(
+        f"{' and '.join(what)} changed after run {earlier.run_id}, whose results would be reused",
+        hint=f"rerun with {remedy(_ordered(block, edits)[0])}, or reuse the results anyway with --accept-changed",
+    )
 
 
 def _check_output_files(

@@ -1,4 +1,4 @@
-"""The one check behind every retry, resume and upgrade: does the run keep a *stale* step?
+"""The one check behind every repair: does the run keep a *stale* step?
 
 A step is stale if its files, or the variables that it names, have changed since it succeeded. The service's planner
 tells what would run again with it, and the least repeatable of those steps decides:
@@ -191,6 +191,49 @@ async def stale_in_upgrade(
     return await decision.decide(effect, None if is_async(run.plan.root) else base)
 
 
+async def find_changes(
+    source: RunReader,
+    run: RunView,
+    records: RunRecords | None,
+    base: Path | None,
+    check: StaleCheck,
+    is_discarded: Callable[[str], bool],
+) -> list[FileChange]:
+    """Return the changes that make the kept steps of a run stale. All six repair commands gather them here.
+
+    `base` has the current files, and is None like `records` if those cannot be compared. `is_discarded` tells the
+    steps whose results the repair does not use.
+    """
+    changes: list[FileChange] = []
+    if records is not None and base is not None:
+        changes += await changed_files(source, records, base, is_discarded)
+        changes += _variable_changes(records, base, check, is_discarded)
+    if check.compares_runs and has_local_files(run):
+        from graft.use_cases.repairs.shared_directory import overwritten_steps  # lazy: it loads the worker
+
+        known = {change.step for change in changes if change.is_certain}
+        changes += (change for change in await overwritten_steps(source, run, is_discarded) if change.step not in known)
+    return changes
+
+
+def _variable_changes(
+    records: RunRecords, base: Path, check: StaleCheck, is_discarded: Callable[[str], bool]
+) -> Iterator[FileChange]:
+    """Yield the kept tasks that name a changed variable. Those that the cache ignores do not count here either."""
+    run = records.run
+    changed = records.changed_variables if check.changed_variables is None else check.changed_variables(run.run_id)
+    names = [name for name in changed if counts(name, is_named=True)]
+    if not names:
+        return
+    steps: dict[str, list[str]] = {}
+    for step in walk_steps(run.steps):
+        if step.status == "succeeded" and step.attempt and not step.children and not is_discarded(step.path):
+            steps.setdefault(plan_path(step.path), []).append(step.path)
+    for path, node, directory in walk_nodes(run.plan, run.plan.root):
+        if path in steps and (named := task_variables(names, node, base / directory)):
+            yield from (FileChange(path, step, f"${min(named)}", "reads", is_recorded=True) for step in steps[path])
+
+
 def _is_cleaning_up(run: RunView) -> bool:
     """Return whether a run is being cancelled or undone, which no stale step holds up."""
     undos = (step for step in run.steps if step.path.endswith(".undo"))
@@ -273,23 +316,18 @@ class _Decision:
         self._check = check
         self._nodes = run_nodes(run)
         self._steps = {step.path: step for step in walk_steps(run.steps)}
-        self._overwritten: Sequence[FileChange] = ()
 
     async def decide(self, effect: RetryEffect, base: Path | None) -> StaleSteps:
         """Settle the changes to the files in `base`, if there is one. `effect` is the plan of `query`."""
         policy = self._check.policy
         records = None if base is None else await read_records(self._source, self._run)
         stale = StaleSteps(effect, is_checked=base is not None or not has_local_files(self._run))
-        if self._check.compares_runs and has_local_files(self._run):
-            from graft.use_cases.repairs.shared_directory import overwritten_steps  # lazy: it loads the worker
-
-            self._overwritten = await overwritten_steps(self._source, self._run, _Paths(effect.rerun).__contains__)
         # A step that reruns no longer accounts for its changes to files, which can make further steps stale.
         while True:
             changes = await self._find_changes(stale.effect, records, base)
             if policy == "keep" or not changes:
                 return evolve(stale, kept=changes)
-            certain = [change for change in changes if not (change.is_suspicion or change.is_inconclusive)]
+            certain = [change for change in changes if change.is_certain]
             if policy == "fail":
                 return await self._stop(stale, changes, [])
             for group, limit in self._candidates(changes, certain):
@@ -340,34 +378,16 @@ class _Decision:
         event = "was deleted when the run succeeded"
         changes = [FileChange(plan_path(path), path, _SCRATCH, "writes", event) for path in effect.lost_scratch]
         reruns = _Paths((*effect.rerun, *effect.unstarted))
+        found = await find_changes(self._source, self._run, records, base, self._check, reruns.__contains__)
         if records is not None and base is not None:
-            files = await changed_files(self._source, records, base, reruns.__contains__)
             if not split_base(self._run.flow_base) and Path(self._run.flow_base).resolve() != base.resolve():  # noqa: ASYNC240
                 # In a fresh copy of the directory, every timestamp is new.
-                files = [change if change.is_recorded else evolve(change, is_suspicion=True) for change in files]
+                found = [change if change.is_recorded else evolve(change, is_suspicion=True) for change in found]
             edited = records.changed_definitions(self._plan, records.inherited_definitions or ())
-            changes += files
-            changes += (FileChange.of_definition(name) for name in edited if name not in reruns)
-            changes += self._variable_changes(reruns, records, base)
-        known = {change.step for change in changes if not (change.is_suspicion or change.is_inconclusive)}
-        changes += (change for change in self._overwritten if change.step not in reruns and change.step not in known)
+            found += (FileChange.of_definition(name) for name in edited if name not in reruns)
+        changes += found
         unchecked = _Paths(self._query.keep)
         return [change for change in changes if change.step not in unchecked]
-
-    def _variable_changes(self, reruns: _Paths, records: RunRecords, base: Path) -> Iterator[FileChange]:
-        """Yield the kept tasks that name a changed variable. Those that the cache ignores do not count here either."""
-        find = self._check.changed_variables
-        changed = records.changed_variables if find is None else find(self._run.run_id)
-        names = [name for name in changed if counts(name, is_named=True)]
-        if not names:
-            return
-        steps: dict[str, list[str]] = {}
-        for path, step in self._steps.items():
-            if step.status == "succeeded" and step.attempt and not step.children and path not in reruns:
-                steps.setdefault(plan_path(path), []).append(path)
-        for path, node, directory in walk_nodes(self._run.plan, self._run.plan.root):
-            if path in steps and (named := task_variables(names, node, base / directory)):
-                yield from (FileChange(path, step, f"${min(named)}", "reads", is_recorded=True) for step in steps[path])
 
     # Asking the planner
 
@@ -425,10 +445,19 @@ class _Decision:
         nodes: list[Node] = [node]
         if is_inherited and (block := node.action.opens()) is not None:
             nodes += (inner for _, inner, _ in walk_nodes(self._run.plan, self._run.plan.blocks[block]))
-        if any(node.effect == "once" or node.undo is not None for node in nodes):
+        if any(map(_is_irreversible, nodes)):
             return _Repeats.IRREVERSIBLE
         has_result = is_inherited or step is None or step.status == "succeeded"
         return _Repeats.ORDINARY if has_result and not all(map(_is_repeatable, nodes)) else _Repeats.REPEATABLE
+
+
+def may_rerun_unasked(node: Node) -> bool:
+    """Return whether a node is in the first row of the table."""
+    return _is_repeatable(node) and not _is_irreversible(node)
+
+
+def _is_irreversible(node: Node) -> bool:
+    return node.effect == "once" or node.undo is not None
 
 
 def _is_repeatable(node: Node) -> bool:

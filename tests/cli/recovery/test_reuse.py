@@ -41,14 +41,14 @@ SCRIPT, GROUP = 'run = "sh a.sh"', "nodes.c = { value = 1 }"
         ('run = "echo a"', 'run = "echo A"'),
         ('run = "echo a"', 'run = "echo a"\nenv = { X = "1" }'),
         ('run = "echo a"', 'exec = ["echo", "a"]'),
-        (GROUP, "nodes.c = { value = 2 }"),
-        (GROUP, GROUP + "\nnodes.d = { value = 1 }"),
+        ('nodes.c = { run = "echo 1" }', 'nodes.c = { run = "echo 2" }'),
+        (GROUP, GROUP + "\nnodes.d = { run = 'true' }"),
         ('flow = "sub.toml"', 'flow = "other.toml"'),
     ],
 )
 def test_reusing_changed_node_requires_accept_changed(graft: Graft, write: Any, before: str, after: str) -> None:
     write("sub.toml", 'graft = 1\nname = "sub"\n[nodes.x]\nvalue = 1\n')
-    write("other.toml", 'graft = 1\nname = "sub"\n[nodes.x]\nvalue = 2\n')
+    write("other.toml", 'graft = 1\nname = "sub"\n[nodes.x]\nrun = "true"\n')
     write("flow.toml", chain(before))
     assert graft("run", "flow.toml", "--id", "first").code == 0
     write("flow.toml", chain(after))
@@ -319,7 +319,8 @@ def test_valid_skip_is_reused_across_partial_runs(graft: Graft, write: Any) -> N
     assert total(again) == 100
     write("flow.toml", VAT.replace("WHEN", "params.vat"))
     assert graft("run", "flow.toml", "--only", "b").code == 0
-    assert "the definition of x changed after run " in graft("run", "flow.toml", "--from", "b").err
+    redefined = graft("run", "flow.toml", "--from", "b")
+    assert (total(redefined), "it runs again: the definition of x has changed" in redefined.err) == (119, True)
 
 
 def test_skip_is_invalidated_when_dependency_reruns(graft: Graft, write: Any) -> None:

@@ -220,9 +220,10 @@ def test_a_file_that_a_run_with_other_params_has_overwritten(graft, write):
     assert graft("run", "flow.toml", "--region", "eu", "--id", "eu").code == 1
     outage.unlink()
     assert graft("run", "flow.toml", "--region", "us").code == 0
-    for option in ("--from", "--only"):
-        result = graft("run", "flow.toml", "-q", "--region", "eu", option, "report")
-        assert "error: rows.csv, which extract writes, changed" in result.err
+    command = ("run", "flow.toml", "-q", "--region", "eu")
+    assert "error: rows.csv, which extract writes, changed" in graft(*command, "--only", "report").err
+    assert json.loads(graft(*command, "--from", "report").out) == {"report": "eu"}
+    assert graft("run", "flow.toml", "--region", "us").code == 0
     assert json.loads(graft("retry", "eu").out) == {"report": "eu"}
 
 
