@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from graft.expressions.budget import Strictness
 from graft.plan import Plan
 from graft.plan.signature import SignatureResolver
 from graft_dsl.compiler import compile_text
@@ -23,7 +24,7 @@ def compile_nodes(
     secrets: Mapping[str, Mapping[str, str]],
     base: Path,
     python: SignatureResolver | None = None,
-    is_strict: bool = True,
+    strictness: Strictness = Strictness.STRICT,
 ) -> Plan:
     """Compile `nodes` to a plan, or raise InvalidFlow. `name` is the file name shown in diagnostics.
 
@@ -31,7 +32,7 @@ def compile_nodes(
     """
     document = {"graft": 1, "name": "added", "secrets": dict(secrets), "nodes": _to_toml_value(nodes)}
     text = to_toml(document)
-    return compile_text(text, filename=name, base=base, python=python, allow_outside=True, is_strict=is_strict).plan
+    return compile_text(text, filename=name, base=base, python=python, allow_outside=True, is_strict=strictness).plan
 
 
 def _to_toml_value(value: Any) -> Any:

@@ -11,7 +11,8 @@ therefore charges for a full traversal before a value is compared, sorted, hashe
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final, Literal
+from enum import Flag, auto
+from typing import Any, Final
 
 import msgspec
 
@@ -19,15 +20,26 @@ from graft.errors import BudgetExceeded, ExpressionError
 
 MAX_VALUE_DEPTH = 100
 
-Strictness = Literal["strict", "allows_null", "lenient"]
-"""The misleading values that an evaluation refuses.
 
-`strict` refuses null in a string, text such as "false" in a truth test, and the comparison of a number with text that
-spells one. `allows_null` permits the first, for messages and cleanup. `lenient` permits all, for searches and for runs
-that began without these rules (`Meta.is_strict`).
+class Strictness(Flag):
+    """The misleading values and flows that are errors.
 
-Invariant: strictness only adds errors. An evaluation that succeeds has the same value at every level.
-"""
+    A run keeps the strictness that it began with, because a new error would start its undos. Messages and cleanup
+    allow null, and searches allow everything.
+
+    Invariant: strictness only adds errors. An evaluation that succeeds has the same value at every level.
+    """
+
+    LENIENT = 0
+    TEXT = auto()  # text such as "false" in a truth test, or compared with the number that it spells
+    NULL = auto()  # null in a string
+    BOOLEANS = auto()  # text that is compared with the boolean that it spells
+    GUARDS = auto()  # a conditional `fail` or an approval in TOML that no step waits for (`graft_dsl.checks.gates`)
+    STRICT = TEXT | NULL | BOOLEANS | GUARDS
+
+
+GUARD_STRICTNESS: Final = Strictness.BOOLEANS | Strictness.GUARDS
+"""What a run that began before `GUARD_RULES` lacks."""
 
 UNREAD: Final[Any] = object()
 """The sentinel for a variable that has not been looked up yet."""
@@ -49,7 +61,7 @@ class Meter:
     __slots__ = ("budget", "has_tags", "lookup", "operations", "size", "slots", "strictness")
 
     def __init__(
-        self, lookup: Callable[[str], Any], budget: Budget, slots: int, strictness: Strictness = "strict"
+        self, lookup: Callable[[str], Any], budget: Budget, slots: int, strictness: Strictness = Strictness.STRICT
     ) -> None:
         self.lookup = lookup
         self.strictness = strictness

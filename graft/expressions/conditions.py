@@ -44,7 +44,7 @@ def check_arguments(
 
 
 def _check_text(strictness: Strictness, text: str, tree: Tree, refused: frozenset[str], verb: str) -> None:
-    if len(text) <= _MAX_LENGTH and text.strip().lower() in refused and strictness != "lenient":
+    if len(text) <= _MAX_LENGTH and text.strip().lower() in refused and Strictness.TEXT in strictness:
         message = f'`{brief(tree)}` {verb} the text "{text.strip()}", which would count as true'
         raise ExpressionError(message, where=brief(tree), hint=_hint(tree, is_list=verb == "contains"))
 

@@ -10,12 +10,13 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from graft.errors import ExpressionError
-from graft.expressions.budget import Strictness
+from graft.expressions.budget import GUARD_STRICTNESS, Strictness
 from graft.expressions.dates import COMPARISONS
 from graft.expressions.trees import Tree, brief, children, operation_of
 from graft.plan import Node, Plan
@@ -58,6 +59,13 @@ class ValueUse(msgspec.Struct, frozen=True, array_like=True):
     expression: str
 
 
+_LEVELS: Final = {
+    "strict": Strictness.TEXT | Strictness.NULL,
+    "allows_null": Strictness.TEXT,
+    "lenient": Strictness.LENIENT,
+}
+
+
 class Handoff(msgspec.Struct, frozen=True, array_like=True):
     """The part of a result at `path`, which the function `target` receives at `position` in its arguments."""
 
@@ -80,7 +88,18 @@ class StepDataflow(msgspec.Struct, frozen=True, array_like=True):
     allows_pickle: bool = False  # its arguments may be unpickled
     mapped: tuple[ValuePath, ...] = ()  # the parts of its result that a map iterates over
     read_paths: tuple[ValuePath, ...] = ()  # the parts of its result that are read (`graft.expressions.result_reads`)
-    strictness: Strictness = "lenient"  # of the expressions for its inputs
+    # The two halves of `refusals`. An older worker accepts no other value in the first.
+    strictness: Literal["strict", "allows_null", "lenient"] = "lenient"
+    has_guard_rules: bool = False
+
+    @property
+    def refusals(self) -> Strictness:
+        """The strictness of the expressions for the step's inputs, and of the flows that it compiles."""
+        return _LEVELS[self.strictness] | GUARD_STRICTNESS if self.has_guard_rules else _LEVELS[self.strictness]
+
+    def with_refusals(self, refusals: Strictness) -> StepDataflow:
+        level = "strict" if Strictness.NULL in refusals else "allows_null" if refusals else "lenient"
+        return replace(self, strictness=level, has_guard_rules=GUARD_STRICTNESS in refusals)
 
 
 NO_DATAFLOW: Final = StepDataflow()

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from graft.errors import AbsentValue, ExpressionError
 from graft.expressions import operators
-from graft.expressions.budget import UNREAD, Meter
+from graft.expressions.budget import UNREAD, Meter, Strictness
 from graft.expressions.compiler import FAILURES, CompileForm, Compiler, Run, with_location
 from graft.expressions.conditions import TESTING_FUNCTIONS, check_arguments, holds
 from graft.expressions.functions import FUNCTIONS
@@ -296,7 +296,7 @@ def _interpolated(operand: Run, tree: Tree) -> Run:
 
     def checked(meter: Meter) -> Any:
         value = operand(meter)
-        if meter.strictness == "strict" and is_null(value):
+        if is_null(value) and Strictness.NULL in meter.strictness:
             raise null_error(brief(tree))
         return value
 
@@ -308,7 +308,7 @@ def _joined(operand: Run, tree: Tree) -> Run:
 
     def checked(meter: Meter) -> Any:
         value = operand(meter)
-        if meter.strictness == "strict" and type(items := view(value)) is list:
+        if Strictness.NULL in meter.strictness and type(items := view(value)) is list:
             for index, item in enumerate(items):
                 if is_null(item):
                     hint = f"leave it out with `[x for x in {brief(tree)} if x != null]`, or give `x` a `default`"

@@ -14,7 +14,7 @@ from math import isfinite
 from typing import Any, Final
 
 from graft.errors import AbsentValue, ExpressionError
-from graft.expressions.budget import Meter
+from graft.expressions.budget import Meter, Strictness
 from graft.plan.parts import Part
 from graft.plan.quantities import MAX_INT_BITS
 from graft.plan.types import kind, parse_timestamp
@@ -28,6 +28,7 @@ _CONTAINERS = frozenset({list, dict})
 NOT_FINITE: Final = "the result is not a finite number"
 _NUMERAL: Final = re.compile(r"\s*[-+]?(\d+(\.\d*)?|\.\d+)([eE][-+]?\d+)?\s*", re.ASCII)
 _MAX_NUMERAL_LENGTH: Final = 64
+_BOOLEANS: Final = {"true": True, "false": False}
 
 
 def number(value: Any) -> Any:
@@ -160,13 +161,29 @@ def _number_and_numeral(left: Any, right: Any) -> tuple[float, str] | None:
     return None
 
 
-def _numeral_error(value: float, text: str) -> ExpressionError:
+def _spelling_error(value: float, text: str) -> ExpressionError:
+    if type(value) is bool:
+        hint = "convert the text with `from_json()`, or accept both: `x in [true, 'true']`"
+        return ExpressionError(
+            f'cannot compare the boolean {str(value).lower()} with the text "{text.strip()}"', hint=hint
+        )
     hint = "convert the text with `int()` or `float()`, or the number with `str()`"
     return ExpressionError(f'cannot compare the number {value} with the text "{text.strip()}"', hint=hint)
 
 
-def _differ_only_as_numerals(left: Any, right: Any) -> tuple[float, str] | None:
-    """Return a number and its spelling, if two unequal values would be equal but for such pairs."""
+def _boolean_of(text: str) -> bool | None:
+    return _BOOLEANS.get(text.strip().lower()) if len(text) <= _MAX_NUMERAL_LENGTH else None
+
+
+def _boolean_and_spelling(meter: Meter, left: Any, right: Any) -> tuple[bool, str] | None:
+    """Return a boolean and text that spells the same one. The other spelling differs from it as the author expects."""
+    value, text = (right, left) if type(left) is str else (left, right)
+    is_spelled = type(value) is bool and type(text) is str and _boolean_of(text) is value
+    return (value, text) if is_spelled and Strictness.BOOLEANS in meter.strictness else None
+
+
+def _differ_only_in_spelling(meter: Meter, left: Any, right: Any) -> tuple[float, str] | None:
+    """Return a number or a boolean and its spelling, if two unequal values would be equal but for such pairs."""
     if type(left) is type(right) is list and len(left) == len(right):
         parts = list(zip(left, right, strict=True))
     elif type(left) is type(right) is dict and left.keys() == right.keys():
@@ -175,25 +192,26 @@ def _differ_only_as_numerals(left: Any, right: Any) -> tuple[float, str] | None:
         value, text = pair
         return pair if text.strip() == str(value) or float(text) == value else None
     else:
-        return None
+        return _boolean_and_spelling(meter, left, right)
     pair = None
     for first, second in parts:
-        if first != second and (pair := _differ_only_as_numerals(first, second)) is None:
+        if first != second and (pair := _differ_only_in_spelling(meter, first, second)) is None:
             break
     return pair
 
 
 def check_misses(meter: Meter, item: Any, candidates: Iterable[Any]) -> None:
-    """Raise ExpressionError if a search would have found `item`, had a number not been given as text.
+    """Raise ExpressionError if a search would have found `item`, had a number or a boolean not been given as text.
 
     A search is refused only then, since its list may have both kinds on purpose, as `[0, '0']` does.
     """
-    if meter.strictness == "lenient" or (type(item) is str and _number_and_numeral(0, item) is None):
+    is_plain_text = type(item) is str and _number_and_numeral(0, item) is None and _boolean_of(item) is None
+    if is_plain_text or not meter.strictness:
         return
     for candidate in candidates:
         may_match = type(candidate) is not type(item) or type(item) in _CONTAINERS
-        if may_match and (pair := _differ_only_as_numerals(item, candidate)):
-            raise _numeral_error(*pair)
+        if may_match and (pair := _differ_only_in_spelling(meter, item, candidate)):
+            raise _spelling_error(*pair)
 
 
 def equal(meter: Meter, left: Any, right: Any) -> bool:
@@ -202,8 +220,10 @@ def equal(meter: Meter, left: Any, right: Any) -> bool:
         return True
     if type(left) in _CONTAINERS:
         check_misses(meter, left, (right,))
-    elif type(left) is not type(right) and meter.strictness != "lenient" and (pair := _number_and_numeral(left, right)):
-        raise _numeral_error(*pair)
+    elif type(left) is not type(right):
+        pair = _number_and_numeral(left, right) or _boolean_and_spelling(meter, left, right)
+        if pair and meter.strictness:
+            raise _spelling_error(*pair)
     return False
 
 
@@ -262,8 +282,8 @@ def contains(meter: Meter, item: Any, container: Any) -> bool:
     if type(container) is dict:
         if type(item) in _CONTAINERS:
             raise ExpressionError(f"record keys must be strings, got {kind(item)}")
-        if type(item) in PLAIN and str(item) in container:
-            check_misses(meter, item, (str(item),))
+        if type(item) in _NUMBERS and (key := str(item).lower()) in container:
+            check_misses(meter, item, (key,))
         return type(item) is str and item in container
     if type(container) is not str:
         raise ExpressionError(f"{kind(container)} is not a container")

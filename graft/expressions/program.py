@@ -38,7 +38,7 @@ class Program:
         self._copies = copies
 
     def __call__(
-        self, lookup: Callable[[str], Any], budget: Budget = DEFAULT_BUDGET, strictness: Strictness = "strict"
+        self, lookup: Callable[[str], Any], budget: Budget = DEFAULT_BUDGET, strictness: Strictness = Strictness.STRICT
     ) -> Any:
         """Evaluate the expression. The result may alias its inputs, so treat it as immutable.
 

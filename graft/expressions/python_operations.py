@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from graft.errors import AbsentValue, ExpressionError
 from graft.expressions import operators
-from graft.expressions.budget import Meter
+from graft.expressions.budget import Meter, Strictness
 from graft.expressions.compiler import FAILURES, Compiler, Run, with_location
 from graft.expressions.conditions import TESTING_FUNCTIONS, check_arguments
 from graft.expressions.dates import COMPARISONS, check_wall_clock_order
@@ -100,7 +100,7 @@ def compile_operation(compiler: Compiler, tree: Tree) -> Run:
             raise
         if is_tested:
             check_arguments(meter.strictness, name, values, operand_trees, refused)
-        if name == "fmt" and meter.strictness == "strict" and is_null(values[0]):
+        if name == "fmt" and is_null(values[0]) and Strictness.NULL in meter.strictness:
             raise null_error(brief(operand_trees[0]))
         options = {key: value(meter) for key, value in keywords.items()}
         try:

@@ -18,6 +18,7 @@ from typing import Any, Final
 import msgspec
 
 from graft.errors import ExpressionError
+from graft.expressions.budget import Strictness
 from graft.expressions.program import Program, compile_tree
 from graft.expressions.trees import Tree, children, walk
 from graft.plan.calls import ARGUMENTS, JOURNAL
@@ -109,7 +110,7 @@ def selecting(reads: Reads, lookup: Lookup, source: Lookup | None = None, *, is_
                 raise ExpressionError("the key is not known yet")
             return value
 
-        return program(checked, strictness="lenient")
+        return program(checked, strictness=Strictness.LENIENT)
 
     def look_up(name: str) -> Any:
         selection = reads.selection(name, evaluate_key, has_lengths=not is_portable)

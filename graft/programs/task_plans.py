@@ -17,6 +17,7 @@ from typing import Any, Final
 from attrs import evolve
 
 from graft.errors import UsageError
+from graft.expressions.budget import Strictness
 from graft.plan import Node, Param, Tree
 from graft.plan.actions import PythonAction
 from graft.plan.params import params_read, replace_params
@@ -50,7 +51,7 @@ def compile_task(
     splice: SimOverride | None = None,
     *,
     is_simulated: bool = False,
-    is_strict: bool = True,
+    strictness: Strictness = Strictness.STRICT,
 ) -> Compiled:
     """Compile a task, given the function that names its check and its undo. Raises InvalidFlow or UsageError.
 
@@ -79,7 +80,7 @@ def compile_task(
         splice=splice,
         allow_outside=True,
         pauses_gc=False,
-        is_strict=is_strict,
+        strictness=strictness,
     )
 
     (node,) = compiled.plan.root.nodes

@@ -57,7 +57,7 @@ class InputLoader:
         source: Callable[[str], Any] | None = None,
         forwards: bool = False,
         on_large: Callable[[], None] | None = None,
-        strictness: Strictness = "strict",
+        strictness: Strictness = Strictness.STRICT,
     ) -> Any:
         """Evaluate a program. With `forwards`, the result may contain references.
 
@@ -65,7 +65,9 @@ class InputLoader:
         For `source`, see `selecting`.
         """
         variables: dict[str, Any] = {}
-        evaluate_key = partial(self.evaluate, lookup=lookup, source=source, on_large=on_large, strictness="lenient")
+        evaluate_key = partial(
+            self.evaluate, lookup=lookup, source=source, on_large=on_large, strictness=Strictness.LENIENT
+        )
 
         def loading_lookup(name: str) -> Any:
             if name not in variables:

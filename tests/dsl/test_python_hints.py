@@ -118,7 +118,7 @@ HINTS = [  # the code, a part of its hint, the flow, and its result
     ("GR204", "a step that always runs", HANDLED % 0 + WITH_START, False),
     ("GR204", '`join="all_done"`', GUARD + ALONE % "all_done", True),
     ("GR204", '`join="any_failed"`', "gate = fail('no').on_failure()\n" + ALONE % "any_failed", True),
-    ("GR223", '`join="all_done"`', GUARD + "return ran(parse('1'«→, join='all_done').after(gate»))", True),
+    ("GR226", '`join="all_done"`', GUARD + "return ran(parse('1'«→, join='all_done').after(gate»))", True),
     ("GR226", "`.after()`", "gate = approval('Go?')" + UNORDERED, True),
     ("GR223", "`.after()`", "gate = sleep('5s')" + UNORDERED, True),
     ("GR223", "`.after()`", "with scope('s') as gate: signal('go')" + UNORDERED, True),

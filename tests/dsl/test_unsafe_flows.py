@@ -3,6 +3,7 @@
 import pytest
 
 from graft.errors import InvalidFlow
+from graft.expressions.budget import GUARD_STRICTNESS
 from graft.plan.signature import Signature
 from graft_dsl import compile_text
 from graft_dsl.codes import CODES
@@ -98,12 +99,50 @@ def test_the_result_of_a_node_behind_a_failure_may_be_absent(reader, is_absent):
         ("shell('true').after(approval('Go?', timeout='1d', on_timeout='skip'), shell('make'))", []),
         ("shell('true'); approval('Go?')", []),
         ("sleep('1h'); shell('true')", ["GR223"]),
+        ("fail('no').when(shell('ls') == ''); shell('true')", ["GR226"]),
+        ("with scope('s'): fail('no').when(n > 1)\nshell('true')", ["GR226"]),
+        ("shell('true'); fail('no').when(n > 1)", []),
+        ("fail('no').when(n > 1); shell('b', 'cat', stdin=shell('a', 'true').when(n <= 1))", []),
+        ("fail('no').when(n > 1); shell('true').when(~(n > 1) & (n != 0))", []),
+        ("fail('no').when(n > 1); shell('a', 'true').when(n <= 1); shell('b', 'true')", ["GR226"]),
+        ("fail('no').when(signal('abort') == 'now'); shell('true')", ["GR223"]),
+        ("gate = fail('no').when(n > 1); gate.after(shell('true'))", []),
     ],
 )
-def test_a_step_after_an_approval_must_wait_for_it(tmp_path, body, codes):
-    diagnostics = diagnostics_of(write_flow(tmp_path, body))
+def test_a_step_after_an_approval_or_a_guard_must_wait_for_it(tmp_path, body, codes):
+    diagnostics = diagnostics_of(write_flow(tmp_path, f"n = value('n', 2)\n{body}"))
     assert [item.code for item in diagnostics] == codes
     assert all((item.severity == "error") == (item.code == "GR226") for item in diagnostics)
+
+
+REVIEW = "review = { wait = 'approval', needs = ['build'] }\n"
+BUILD = "build = { run = 'true' }\n"
+DEPLOY = "deploy = { run = 'true', needs = ['%s'] }\n"
+
+
+@pytest.mark.parametrize(
+    ("nodes", "is_refused"),
+    [
+        (BUILD + REVIEW + DEPLOY % "build", True),
+        (BUILD + REVIEW + DEPLOY % "review", False),
+        (BUILD + DEPLOY % "build" + REVIEW, False),
+        (REVIEW + BUILD, False),
+        (BUILD + REVIEW + DEPLOY % "build" + "[outputs]\nverdict = '${ review.status }'", False),
+        ("pause = { sleep = '1h' }\n" + BUILD, False),
+    ],
+)
+def test_a_toml_node_after_an_approval_must_need_it(nodes, is_refused):
+    assert errors_of(f"[nodes]\n{nodes}") == ["GR226"] * is_refused
+    assert not compile_text(f"[nodes]\n{nodes}", is_strict=~GUARD_STRICTNESS).warnings
+
+
+def test_an_idle_guard_does_not_stop_an_app(tmp_path):
+    path = tmp_path / "flow.py"
+    path.write_text(
+        "import graft\napp = graft.App('shop')\n@app.flow\ndef purge(n: int):\n"
+        "    graft.fail('no').when(n > 1)\n    graft.shell('true')\n"
+    )
+    assert [(item.code, item.severity) for item in diagnostics_of(str(path))] == [("GR223", "warning")]
 
 
 @pytest.mark.parametrize(

@@ -12,6 +12,7 @@ from attrs import define, field
 
 from graft.engine.records import NONE
 from graft.errors import InvalidFlow
+from graft.expressions.budget import Strictness
 from graft.plan import ErrorRecord
 from graft.plan.joins import JOINS
 from graft.statuses import FINAL, LOST_RACE
@@ -237,7 +238,8 @@ def check(seed, *, is_strict):
     specs = generate(rng)
     source = source_of(specs)
     try:
-        compiled = compile_text(source, is_strict=is_strict)
+        # Its approvals need not hold anything back.
+        compiled = compile_text(source, is_strict=is_strict and ~Strictness.GUARDS)
     except InvalidFlow as error:
         if {item.code for item in error.diagnostics if item.severity == "error"} != {"GR204"}:
             raise

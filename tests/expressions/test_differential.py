@@ -13,6 +13,7 @@ from hypothesis import assume
 
 from graft.errors import BudgetExceeded, ExpressionError
 from graft.expressions import Tree, compile_tree, render, walk
+from graft.expressions.budget import Strictness
 from tests.support.matrices import sampled
 from tests.support.trees import as_json, environments, trees
 
@@ -84,7 +85,7 @@ def test_results_match_python(tree: Tree, environment: dict[str, Any]) -> None:
     # `x.note == null` is the documented test for an absent field, where Python raises.
     assume(not (isinstance(expected, AttributeError | KeyError) and ("== null" in text or "!= null" in text)))
     try:
-        value = as_json(compile_tree(tree)(environment.__getitem__, strictness="lenient"))
+        value = as_json(compile_tree(tree)(environment.__getitem__, strictness=Strictness.LENIENT))
     except BudgetExceeded:
         raise
     except ExpressionError as error:

@@ -7,6 +7,7 @@ from hypothesis import strategies as st
 
 from graft.errors import ExpressionError
 from graft.expressions import compile_tree, render
+from graft.expressions.budget import Strictness
 from graft_dsl.expressions.parser import parse_expression
 from tests.support.matrices import sampled
 from tests.support.trees import absent, environments, trees
@@ -17,9 +18,10 @@ PARAMS = {"none": None, "no": " False\n", "zero": "0", "code": "200", "word": "n
 NULL = "is null, which cannot be used in a string"
 TEXT = "which would count as true"
 NUMERAL = "cannot compare the number"
+BOOLEAN = "cannot compare the boolean"
 
 
-def run(source, strictness="strict"):
+def run(source, strictness=Strictness.STRICT):
     return compile_tree(parse_expression(source).tree)({"params": PARAMS}.__getitem__, strictness=strictness)
 
 
@@ -48,6 +50,12 @@ def run(source, strictness="strict"):
         ("0 not in params.data", NUMERAL, True),
         ("200 in {'200': 1}", NUMERAL, False),
         ("count(params.data, 0)", NUMERAL, 0),
+        ("'true' != true", f'{BOOLEAN} true with the text "true"', True),
+        ("false == params.no", BOOLEAN, False),
+        ("'TRUE' in [true, 1]", BOOLEAN, False),
+        ("true in {'true': 1}", BOOLEAN, False),
+        ("count(['false'], false)", BOOLEAN, 0),
+        ("{'dry': 'true'} == {'dry': true}", BOOLEAN, False),
         ("[{'n': params.zero}] == [{'n': 0}]", NUMERAL, False),
     ],
 )
@@ -56,12 +64,12 @@ def test_a_misleading_value_is_refused(source, message, lenient):
         run(source)
     assert message in caught.value.message
     assert caught.value.hint
-    assert run(source, "lenient") == lenient
+    assert run(source, Strictness.LENIENT) == lenient
     if NULL in message:
-        assert run(source, "allows_null") == lenient
+        assert run(source, ~Strictness.NULL) == lenient
     else:
         with pytest.raises(ExpressionError):
-            run(source, "allows_null")
+            run(source, ~Strictness.NULL)
 
 
 @pytest.mark.parametrize(
@@ -72,6 +80,7 @@ def test_a_misleading_value_is_refused(source, message, lenient):
         ("params.word and params.zero", "0"),
         ("[x for x in params.data if x and not starts_with(x, '#')]", ["0", "NO"]),
         ("[params.word == 0, '' == 0, 'nan' == 0, '1_0' == 10, params.zero == false]", [False] * 5),
+        ("[params.no != true, 'yes' != true, 'true' in [true, 'true'], 'true' != 1]", [True] * 4),
         ("[x in [0, '0'] for x in [0, '0', 1, '1']]", [True, True, False, False]),
         ("[params.zero, 1] == [0, 2]", False),
         ("int(params.code) == 200", True),
@@ -158,5 +167,7 @@ def test_strictness_only_adds_its_own_errors(tree, environment):
         except ExpressionError as error:
             return error.message
 
-    strict = outcome("strict")
-    assert strict == outcome("lenient") or any(text in strict for text in (NULL, TEXT, NUMERAL)), render(tree)
+    strict = outcome(Strictness.STRICT)
+    assert strict == outcome(Strictness.LENIENT) or any(text in strict for text in (NULL, TEXT, NUMERAL, BOOLEAN)), (
+        render(tree)
+    )

@@ -48,7 +48,7 @@ def test_peak_counts_concurrent_attempts(tier, limit, rules):
     ],
 )
 def test_wait_that_holds_nothing_back_gets_advice(text, expected):
-    advice = ignored_waits(planned_steps(compiled(text).plan))
+    advice = ignored_waits(planned_steps(compile_text(f"[nodes]\n{text}", is_strict=False).plan))
     assert [(entry.step, entry.is_warning) for entry in advice] == expected
 
 

@@ -34,9 +34,9 @@ nodes.check = { needs = ["each"], when = "params.fail", fail = "as requested" }
 WAITING = """
 graft = 1
 name = "waiting"
+nodes.charge = { run = "kill -9 $$", effect = "once" }
 nodes.ask = { wait = "approval", fields.note = { type = "string", values = ["a"], default = "a" } }
 nodes.go.wait = "signal"
-nodes.charge = { run = "kill -9 $$", effect = "once" }
 """
 ASYNC_FLOW = """
 import graft

@@ -2,17 +2,19 @@
 
 * GR222: whether `.after()` on a skipped step blocks depends on the other dependencies, unless `join` is stated.
 * GR223: a signal, timer or guard reads like a statement that blocks the next ones, but nothing waits for it. For an
-  approval, which has no other use, that is the error GR226.
+  approval or a conditional `fail`, which have no other use, that is the error GR226.
 * GR224: reading a step that is in a race waits for it, so it is not cancelled when it loses.
 
-The first two concern only Python flows, whose statements suggest an order that a flow file does not.
+GR222 and GR223 concern only Python flows, whose statements suggest an order that a flow file does not.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final
 
 from graft.expressions import Tree
+from graft.expressions.budget import Strictness
 from graft.plan.joins import DEFAULT_JOIN, RULES
 from graft_dsl.checks.reachability import join_ignoring_skips
 from graft_dsl.declarations import BlockDecl, Expr, FlowDecl, NodeDecl
@@ -29,7 +31,7 @@ def report_gates(flow: FlowDecl, block: BlockDecl) -> None:
     _report_awaited_losers(flow, block)
     if not isinstance(flow.source, TomlSource):
         _report_unstated_joins(flow, block)
-        _report_idle_gates(flow, block)
+    _report_idle_gates(flow, block)
 
 
 def _report_unstated_joins(flow: FlowDecl, block: BlockDecl) -> None:
@@ -64,7 +66,11 @@ def _is_conditional(node: NodeDecl) -> bool:
 def _condition(node: NodeDecl) -> tuple[Tree | None, bool]:
     """Return what the `when` of a node tests, without negations, and the outcome for which the node runs."""
     when = node.keys.get("when")
-    tree, expected = when.parsed.tree if isinstance(when, Expr) and when.parsed else None, True
+    return _without_negations(when.parsed.tree if isinstance(when, Expr) and when.parsed else None)
+
+
+def _without_negations(tree: Tree | None) -> tuple[Tree | None, bool]:
+    expected = True
     while True:
         match tree:
             case ("unary", "not", operand) | ("call", "bit_not", (operand,), _):
@@ -93,24 +99,73 @@ def _is_ambiguous(node: NodeDecl, need: NodeDecl) -> bool:
 
 
 def _report_idle_gates(flow: FlowDecl, block: BlockDecl) -> None:
+    is_toml = isinstance(flow.source, TomlSource)
     awaited = {name for node in block.nodes.values() if not node.caught for name in (*node.needs, *node.after)}
-    follower = None
+    tasks: list[NodeDecl] = []  # those declared later, the nearest one last
     for node in reversed(block.nodes.values()):
         if node.caught or node.is_on_demand:
             continue
         if not _is_gate(node):
-            follower = follower if node.kind in ("value", "fail") else node
-        elif follower is not None and node.name not in awaited:
-            join = f", and {join_ignoring_skips([*follower.needed, node])}" if _is_conditional(node) else ""
-            is_error = _has_approval(node)
-            flow.report.error(
-                "GR226" if is_error else "GR223",
-                f"no step waits for {quoted(node.name)}, so {quoted(follower.name)} runs regardless of it",
-                node.at,
-                part="key",
-                suggestion=f"pass it to `.after()` of each step that must wait{join}; if none must, declare it last",
-                severity="error" if is_error else "warning",
-            )
+            tasks += [] if node.kind in ("value", "fail") else [node]
+        elif tasks and node.name not in awaited:
+            ancestors = _ancestors(node)
+            followers = (task for task in reversed(tasks) if task not in ancestors and not _is_opposite(task, node))
+            is_error = _must_be_awaited(flow, block, node, ancestors)
+            if (is_error or not is_toml) and (follower := next(followers, None)):
+                _report_idle_gate(flow, node, follower, is_error=is_error)
+
+
+def _report_idle_gate(flow: FlowDecl, gate: NodeDecl, follower: NodeDecl, *, is_error: bool) -> None:
+    order = "add it to `needs`" if isinstance(flow.source, TomlSource) else "pass it to `.after()`"
+    join = f", and {join_ignoring_skips([*follower.needed, gate])}" if _is_conditional(gate) else ""
+    flow.report.error(
+        "GR226" if is_error else "GR223",
+        f"no step waits for {quoted(gate.name)}, so {quoted(follower.name)} runs regardless of it",
+        gate.at,
+        part="key",
+        suggestion=f"{order} of each step that must wait{join}; if none must, declare it last",
+        severity="error" if is_error else "warning",
+    )
+
+
+def _must_be_awaited(flow: FlowDecl, block: BlockDecl, gate: NodeDecl, ancestors: set[NodeDecl]) -> bool:
+    """Return whether a gate can have no purpose but to hold other steps back."""
+    is_toml = isinstance(flow.source, TomlSource)
+    has_approval = any(step.keys.get("wait") == "approval" for step in _steps_of(gate))
+    if has_approval and not is_toml:
+        return True
+    readers = [*flow.output_leaves, *(leaf for node in block.order if node is not gate for leaf in node.leaves)]
+    is_read = any(ref.partition(".")[0] == gate.name for leaf in readers for ref in leaf.parsed.refs)
+    # For a lenient run, the report itself turns the error into a warning.
+    if is_read or (flow.strictness and Strictness.GUARDS not in flow.strictness):
+        return False
+    if is_toml:
+        return has_approval
+    # A `fail` behind a wait is an abort switch. In an app, an error would stop all the other flows too.
+    waits = (step.kind in _WAITING_KINDS for node in (gate, *ancestors) if _is_gate(node) for step in _steps_of(node))
+    return not (any(waits) or gate.contained or flow.is_in_app)
+
+
+def _ancestors(node: NodeDecl) -> set[NodeDecl]:
+    ancestors = set[NodeDecl]()
+    pending = [node]
+    while pending:
+        current = pending.pop()
+        parents = {*current.needed, *current.reads} - ancestors
+        ancestors |= parents
+        pending += parents
+    return ancestors
+
+
+def _is_opposite(task: NodeDecl, gate: NodeDecl) -> bool:
+    """Return whether a task starts only if the condition of a gate is false."""
+    test, expected = _condition(gate)
+    conditions = [_condition(task.fate or task)]
+    for tree, outcome in conditions:  # grows by the operands of each conjunction
+        match tree:
+            case ("and", *operands) | ("call", "bit_and", operands, _) if outcome:
+                conditions += map(_without_negations, operands)
+    return test is not None and (test, not expected) in conditions
 
 
 def _is_gate(node: NodeDecl, depth: int = 0) -> bool:
@@ -122,9 +177,12 @@ def _is_gate(node: NodeDecl, depth: int = 0) -> bool:
     return bool(steps) and depth < _MAX_DEPTH and all(_is_gate(step, depth + 1) for step in steps)
 
 
-def _has_approval(gate: NodeDecl) -> bool:
+def _steps_of(gate: NodeDecl) -> Iterator[NodeDecl]:
     inner = gate.block if gate.flow is None else gate.flow.root
-    return gate.keys.get("wait") == "approval" if inner is None else any(map(_has_approval, inner.nodes.values()))
+    if inner is None:
+        yield gate
+    else:
+        yield from (step for child in inner.nodes.values() for step in _steps_of(child))
 
 
 def _report_awaited_losers(flow: FlowDecl, block: BlockDecl) -> None:

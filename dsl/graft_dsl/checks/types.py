@@ -61,7 +61,7 @@ class _Checker:
     # Blocks and nodes
 
     def check_block(self, block: BlockDecl) -> None:
-        mark_skippable(block, is_strict=self.flow.is_strict)
+        mark_skippable(block, is_strict=bool(self.flow.strictness))
         for node in block.order:
             if node.block is not None:
                 self.for_each(block, node)

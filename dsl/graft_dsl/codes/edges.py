@@ -406,8 +406,9 @@ CODES: tuple[Code, ...] = (
         "GR223",
         "signal, timer or guard that no step waits for",
         """
-        The order of statements does not order steps. A signal, a timer or a conditional `fail` holds back only the
-        steps that depend on it. If it is meant to run alongside them, declare it last. This is a warning.
+        The order of statements does not order steps. A signal or a timer holds back only the steps that depend on it.
+        If it is meant to run alongside them, declare it last. This is a warning, also for a conditional `fail` that
+        follows a wait or belongs to an app.
         """,
         """
         from graft import flow, shell, sleep
@@ -463,10 +464,11 @@ CODES: tuple[Code, ...] = (
     ),
     code(
         "GR226",
-        "approval that no step waits for",
+        "approval or guard that no step waits for",
         """
-        The order of statements does not order steps, so the steps after an approval would run while it is still open.
-        Pass it to `.after()` of each step that must wait. If none must, declare it last.
+        The order of declarations does not order steps, so those after an approval would run while it is still open,
+        and those after a conditional `fail` in Python before its condition is known. Pass it to `.after()` of each
+        step that must wait, or add it to their `needs`. If none must, declare it last.
         """,
         """
         from graft import approval, flow, shell

@@ -27,6 +27,7 @@ from graft.async_flows.templates import (
     version_of,
 )
 from graft.errors import UsageError
+from graft.expressions.budget import Strictness
 from graft.plan import Plan, encode
 from graft.plan.apps import app_base
 from graft.plan.deployment import KEEP_ALL
@@ -67,17 +68,17 @@ def compile_started_flow(
     app: AppCode | None = None,
     app_name: str = "",
     *,
-    is_strict: bool = True,
+    strictness: Strictness = Strictness.STRICT,
 ) -> StartedFlow:
     """Compile a flow object or a file for a starter whose directory is `base`. Raises UsageError.
 
     The other arguments are those of `graft.async_flows.templates.template_of`.
     """
     version = _file_version(base / flow) if isinstance(flow, str) else version_of(flow)
-    entry = _cache_entry(version, base, recorder, app, app_name, is_strict)
+    entry = _cache_entry(version, base, recorder, app, app_name, strictness)
     if entry.flow is None:
         # In an empty context no flow is running, so calling a task declares a node.
-        entry.flow = Context().run(_Compilation(base, recorder, app, app_name, is_strict=is_strict).compile, flow)
+        entry.flow = Context().run(_Compilation(base, recorder, app, app_name, strictness=strictness).compile, flow)
     return entry.flow
 
 
@@ -90,9 +91,9 @@ class _Compilation:
     """The compilation of one flow."""
 
     def __init__(
-        self, base: Path, recorder: Recorder | None, app: AppCode | None, app_name: str, *, is_strict: bool
+        self, base: Path, recorder: Recorder | None, app: AppCode | None, app_name: str, *, strictness: Strictness
     ) -> None:
-        self._is_strict = is_strict
+        self._strictness = strictness
         self._base = base
         self._recorder = recorder
         self._app = app
@@ -134,7 +135,7 @@ class _Compilation:
     ) -> Compiled:
         if isinstance(flow, TaskFlow):
             return compile_task(
-                flow, base, target_of, is_simulated=self._recorder is not None, is_strict=self._is_strict
+                flow, base, target_of, is_simulated=self._recorder is not None, strictness=self._strictness
             )
 
         @functools.cache
@@ -152,12 +153,12 @@ class _Compilation:
             allow_outside=True,
             pauses_gc=False,
             app=app_name,
-            is_strict=self._is_strict,
+            strictness=self._strictness,
         )
 
     def _compile_file(self, name: str) -> Compiled:
         options: dict[str, Any] = {"python": self._signature_of, "flows": self._build_sub_flow, "allow_outside": True}
-        options["is_strict"] = self._is_strict
+        options["is_strict"] = self._strictness
         target = python_target(name, str(self._base))
         if target is None:
             return compile_file(find_flow(str(self._base / name)), **options)

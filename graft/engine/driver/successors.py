@@ -24,6 +24,7 @@ from graft.engine.driver.state.view import StateView
 from graft.engine.graph import PlanGraph
 from graft.engine.records import DeployedVersion, Run
 from graft.errors import GraftError, InvalidParams
+from graft.expressions.budget import Strictness
 from graft.plan.apps import is_same_app
 from graft.plan.spilled import with_json_forms
 
@@ -70,5 +71,5 @@ class Successors:
         run_id = derived_run_id(run, plan, unique_text(run, f"successor {run.generation} {run.id}"))
         stored = msgspec.json.encode(self._values.encrypt_params(run_id, plan.root, params))
         # Refusing the key would strand the messages that the run has already accepted.
-        key = concurrency_key(plan, run_id, params, self._time.clock(), "lenient")
+        key = concurrency_key(plan, run_id, params, self._time.clock(), Strictness.LENIENT)
         return PassMessages(run.no, run.generation, run_id, graph.hash, stored, base, key, **self._time.stamp())

@@ -16,6 +16,7 @@ from graft.engine.driver.state.secret_params import mask
 from graft.engine.driver.state.values import Lookup
 from graft.errors import GraftError
 from graft.expressions import Tree, compile_tree
+from graft.expressions.budget import Strictness
 from graft.plan import Node
 from graft.plan.actions import FlowAction, evaluated_fields
 from graft.plan.records import SECRET_NAME_PREFIX
@@ -47,7 +48,9 @@ def _display_value(node: Node, field: str, expression: Tree | str, lookup: Looku
     if field in node.action.credentials:
         return MASK_TEXT
     variables = partial(_masked_lookup, lookup=lookup)
-    value = InputLoader(_reject_read).evaluate(compile_tree(expression), variables, forwards=True, strictness="lenient")
+    value = InputLoader(_reject_read).evaluate(
+        compile_tree(expression), variables, forwards=True, strictness=Strictness.LENIENT
+    )
     if isinstance(node.action, FlowAction) and isinstance(value, dict):
         value = mask(lookup.block(node.action.block).params, value)
     if len(data := msgspec.json.encode(value)) > MAX_BYTES:

@@ -24,6 +24,7 @@ from graft.engine.records import Run, decode_record, run_key
 from graft.engine.state import State
 from graft.errors import ExpressionError, UsageError
 from graft.expressions import Tree, compile_tree, walk
+from graft.expressions.budget import Strictness
 from graft.ids import HOOK_MARK
 from graft.namespaces import unqualified
 from graft.plan import ErrorRecord
@@ -332,7 +333,7 @@ class RunFilter:
             return {**value, **dict.fromkeys(absent)} if absent else value
 
         try:
-            return bool(self._program(look_up, strictness="lenient"))
+            return bool(self._program(look_up, strictness=Strictness.LENIENT))
         except ExpressionError as error:
             if has_missing:
                 return False

@@ -21,6 +21,7 @@ from urllib.parse import quote, unquote, unquote_plus, urlencode, urljoin, urlsp
 from attrs import evolve, frozen
 
 from graft.expressions import compile_tree
+from graft.expressions.budget import Strictness
 from graft.expressions.trees import children, walk
 from graft.plan import Tree
 from graft.worker.failures import StepFailure
@@ -121,7 +122,9 @@ def _split(tree: Tree, text: str, evaluate: Evaluate) -> list[_Part]:
         case ("const", _):
             return [_Part(text)]
         case ("format", *operands) | ("binary", "+", *operands):
-            texts = [_FORMAT({"value": evaluate(operand)}.__getitem__, strictness="lenient") for operand in operands]
+            texts = [
+                _FORMAT({"value": evaluate(operand)}.__getitem__, strictness=Strictness.LENIENT) for operand in operands
+            ]
             if "".join(texts) == text:  # not a sum of numbers
                 return [part for pair in zip(operands, texts, strict=True) for part in _split(*pair, evaluate)]
         case ("if" | "or" | "and", *_) | ("call", "default", *_):

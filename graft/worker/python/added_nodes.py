@@ -92,7 +92,7 @@ def _compile(attempt: RunningAttempt, nodes: Any) -> Plan:
         secrets=secrets,
         base=assignment.base,
         python=signature,
-        is_strict=assignment.dataflow.strictness != "lenient",
+        strictness=assignment.dataflow.refusals,
     )
     if code.app_code is not None:
         code.app_code.check_plan(plan)

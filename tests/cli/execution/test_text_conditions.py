@@ -27,6 +27,19 @@ def test_printed_false_fails_the_step_before_it_starts(graft, write):
     assert 'returns = "bool"' in result.err
 
 
+@pytest.mark.parametrize("is_new_run", [True, False])
+@pytest.mark.parametrize(
+    "keys", ['when = "changed.out != true"', "env = { LIVE = '${ changed.out != true }' }"], ids=["member", "worker"]
+)
+def test_only_a_new_run_refuses_a_spelled_boolean(graft, write, monkeypatch, keys, is_new_run):
+    if not is_new_run:
+        monkeypatch.setattr("graft.engine.members.GUARD_RULES", 1000)
+    flow = FLOW % ("""'\\"true\\"'""", f"run = 'touch deployed'\n{keys}")
+    write("flow.toml", flow.replace("[nodes.deploy]", 'output = "json"\n[nodes.deploy]'))
+    result = graft("run", "flow.toml")
+    assert ("cannot compare the boolean" in result.err, Path("deployed").exists()) == (is_new_run, not is_new_run)
+
+
 def test_a_search_compares_params_of_any_type(graft, write):
     write("flow.toml", "params.n.default = '3'\nnodes.a.value = 1")
     graft("run", "flow.toml", "--id", "text")

@@ -9,6 +9,7 @@ import pytest
 from graft.engine.driver.state.evaluation import item_keys
 from graft.errors import AbsentValue, ExpressionError
 from graft.expressions import compile_tree
+from graft.expressions.budget import Strictness
 
 ITEM = ("var", "item")
 
@@ -20,7 +21,7 @@ def outside(name: str) -> Any:
 
 
 def keys(items: Any, tree: Any = ITEM) -> list[str]:
-    return item_keys(items, "item", compile_tree(tree), outside, "strict")
+    return item_keys(items, "item", compile_tree(tree), outside, Strictness.STRICT)
 
 
 def test_key_is_string_or_integer() -> None:

@@ -137,7 +137,7 @@ async def test_webhooks_and_uploads_over_quota(tmp_path, monkeypatch):
     (source / "data").write_bytes(bytes(200_000))
     monkeypatch.setenv("HOOK", secret := "s" * 16)
     trigger = "\n[secrets]\nHOOK = { env = 'HOOK' }\n[[triggers]]\nwebhook = 'token'\nsecret = 'HOOK'"
-    flow = compile_text(FLOW + "\n[nodes.b]\nrun = 'wc data'" + trigger, filename="f.toml", base=source)
+    flow = compile_text(FLOW + "\n[nodes.b]\nneeds = ['a']\nrun = 'wc data'" + trigger, filename="f.toml", base=source)
     settings = field.settings("a", ["a"], **{"web.listen": "127.0.0.1:0", "engine.lease": "60s"})
     settings = evolve(settings, namespaces={"default": {"max_active_runs": 1, "max_stored_bytes": 100_000}})
     opening = open_member_process(settings, peers=list, log=field.log, audit=field.audited.append, web=open_member_web)

@@ -169,7 +169,7 @@ class Decider:
         paths = self._read_paths(graph, node)
         if is_function(node):
             paths = ((),) if self._has_calling_flow(key) else ()
-        return replace(dataflow, read_paths=paths, strictness=self._values.strictness(key))
+        return replace(dataflow, read_paths=paths).with_refusals(self._values.strictness(key))
 
     def _has_calling_flow(self, key: StepKey) -> bool:
         """Return whether another flow gets the result of the flow whose scope a key is in."""
@@ -200,7 +200,7 @@ class Decider:
             decision = self._decide(effect, lookup, block, node, programs)
             if hidden:
                 redacted = redact_decision(decision, hidden)
-                if redacted.data != decision.data and programs.strictness != "lenient":
+                if redacted.data != decision.data and programs.strictness:
                     self._check_redaction(effect, graph, node, decision, redacted)
                 decision = redacted
             decision = self._spill(decision)
@@ -280,7 +280,7 @@ class Decider:
             node = block.nodes[ordinal]
             if node.concurrency is not None:
                 continue
-            programs = self._loading_programs(graph, "strict", redacts=False)
+            programs = self._loading_programs(graph, Strictness.STRICT, redacts=False)
             with suppress(NotKnownYet, NeedsThread, ExpressionError, InvalidValue):
                 decisions.append(self._decide_step(Decide((0, 0, ordinal), 1), node, lookup, programs))
         return tuple(decisions) if sum(len(decision.data or b"") for decision in decisions) <= MAX_INITIAL_BYTES else ()
@@ -370,7 +370,7 @@ class Decider:
             redactor = redactor_of(hidden)
             redacted = {name: value if name in secret else redactor.value(value) for name, value in params.items()}
             altered = [name for name in params if redacted[name] != params[name]]
-            if altered and strictness != "lenient":
+            if altered and strictness:
                 raise _contains_secret(f"the param `{altered[0]}` of `{block.name}`", "declare that param as secret")
             params = redacted
         try:
@@ -523,7 +523,7 @@ def redact_key(value: Any, hidden: frozenset[str]) -> str:
 
 
 def concurrency_key(
-    plan: Plan, run_id: str, params: Mapping[str, Any], started: int, strictness: Strictness = "strict"
+    plan: Plan, run_id: str, params: Mapping[str, Any], started: int, strictness: Strictness = Strictness.STRICT
 ) -> str:
     """Evaluate the flow's `concurrency.key` for a run that starts at `started` (Unix ms). Raises ExpressionError."""
     concurrency = plan.root.concurrency

@@ -67,8 +67,7 @@ class LoadingPrograms:
     def allowing_null(self) -> LoadingPrograms:
         """Return the same expressions for a field in `Action.allows_null`."""
         programs = copy(self)
-        if self.strictness == "strict":
-            programs.strictness = "allows_null"
+        programs.strictness &= ~Strictness.NULL
         return programs
 
     def forward(self, tree: Tree, lookup: Variables) -> Any:
