@@ -10,7 +10,7 @@ from graft.engine.graph import QueueLine, Requirements
 from graft.engine.operations import releases
 from graft.engine.records import NONE, Run, Step
 from graft.engine.registries import apps
-from graft.engine.scheduler import affinity, fairness, machines, pools, queue_timeout, ranking
+from graft.engine.scheduler import affinity, fairness, gates, machines, pools, queue_timeout, ranking
 from graft.engine.scheduler.placement import Eligibility, Obstacle, find_obstacle, pick
 from graft.engine.state import State
 from graft.ids import StepKey
@@ -175,7 +175,12 @@ def _place(s: State, line: QueueLine, key: StepKey) -> None:
 def _start_on(
     s: State, run: Run, step: Step, member: str, line: QueueLine, *, has_priorities: bool, is_reserved: bool = False
 ) -> None:
-    """Start a dequeued step and charge its run for fair queueing. Regions and prices may override `member`."""
+    """Start a dequeued step and charge its run for fair queueing. Regions and prices may override `member`.
+
+    If the gate of its key has closed meanwhile, the step returns there instead.
+    """
+    if step.holds_key and not gates.try_start(s, step):
+        return
     if is_reserved:
         ranking.record_reservation(s, step, member)
     elif ranking.applies(s, step):
@@ -209,6 +214,7 @@ def members_changed(s: State) -> None:
     s.queue.forget_choices()
     s.zones = {member.id: member.zone for member in s.members.values()}
     if s.apps and apps.update_workers(s):
+        gates.workers_changed(s)
         releases.retry_parked(s)
     review_stranded(s)
     machines.revalidate(s)
@@ -257,6 +263,7 @@ def _review(s: State, requirements: Requirements, step: Step) -> None:
 def release_offered(s: State) -> None:
     """Continue the runs that can use a release which has just connected or become current."""
     members_changed(s)
+    gates.workers_changed(s)
     releases.retry_parked(s)
 
 

@@ -93,5 +93,5 @@ def _is_current(entry: _Entry, run: Run) -> bool:
 
 def _lacks_slot(step: Step) -> bool:
     if step.status == "queued":
-        return step.holds_key or not step.concurrency_key
+        return not step.waits_for
     return State.is_stranded(step)

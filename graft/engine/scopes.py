@@ -110,7 +110,7 @@ from graft.engine.replay_rules import (
     TOLERATED_COUNT_RULES,
 )
 from graft.engine.retries import find_catch
-from graft.engine.scheduler import concurrency, fairness, key_rates, ranking, shared_pools
+from graft.engine.scheduler import concurrency, fairness, gates, ranking, rate_grants, shared_pools
 from graft.engine.scheduler.concurrency_keys import run_owner
 from graft.engine.state import State
 from graft.plan import ErrorRecord, Node
@@ -740,7 +740,8 @@ def _end_run(s: State, run: Run, scope: Scope, error: ErrorRecord | None) -> Non
     run.pauses = close_pause(run.pauses, s.meta.clock)
     for key in run.keys:
         s.keys.leave(key, run_owner(run.no))
-        key_rates.record_start(s, key, run_owner(run.no))
+        rate_grants.record_start(s, key, run_owner(run.no))
+    gates.leave(s, run)
     fairness.leave(s, run)
     shared_pools.leave(s, run)
     s.write("live", run_key(run.no), None)

@@ -83,7 +83,9 @@ def test_commands_show_select_and_cancel_by_tenant(project):
             wait.using(id=id, tenant=tenant).enqueue()
     """)
     assert "tenant acme" in project.graft("show", "b")[1]
-    assert "has reached its rate of 1/h; run a must start first" in project.graft("explain", "b")[1]
+    explanation = project.graft("explain", "b")[1]
+    assert "no worker of the app site" in explanation
+    assert "second in line" in explanation
     assert "globex" in project.graft("runs")[1]
     assert "2 of 2 runs" in "".join(project.graft("cancel", "--tenant", "acme", "--yes")[1:])
     runs = map(json.loads, project.graft("runs", "--where", "status == 'cancelled'", "--json")[1].splitlines())

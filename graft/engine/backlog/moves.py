@@ -174,8 +174,8 @@ def _awaited(run: Run, waits: Waits) -> Iterator[tuple[str, Owner, int]]:
     if run.status == "queued" and not run.due_wall:
         yield run.waits_for, run_owner(run.no), run.position
     for step in waits.steps:
-        if step.status == "queued" and step.concurrency_key and not step.holds_key:
-            yield step.concurrency_key, steps.key_of(step), step.position
+        if step.status == "queued" and step.waits_for:
+            yield step.waits_for, steps.key_of(step), step.position
 
 
 def _move_keys(s: State, run: Run, waits: Waits) -> tuple[list[bytes], list[bytes]]:

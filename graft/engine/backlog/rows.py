@@ -26,6 +26,9 @@ WAITER: Final = struct.Struct(">QQII")
 WAIT: Final = struct.Struct(">QI")
 """The start of a row of `by_wait`: the earliest `Step.queued_at` of the run's steps in the lane, and their number."""
 
+GATE: Final = struct.Struct(">QQq")
+"""The value of a row of `GATES`: the two numbers of `Gate.rate`, and `Gate.started_us`."""
+
 _MAX_NUMBER: Final = (1 << 64) - 1
 
 
@@ -46,6 +49,9 @@ NEWS: Final = _prefix("news")
 
 OLD_HISTORIES: Final = _prefix("old histories")
 """The index of the shelved runs that have restarted, and so may have payloads to expire."""
+
+GATES: Final = _prefix("gates")
+"""The rows of `graft.engine.scheduler.idle_gates`, by day and key. They exist whether or not any run is shelved."""
 
 ALL_HOOKS: Final = _prefix("all hooks")
 """The counter of shelved hooks."""

@@ -86,8 +86,10 @@ class Shelf:
             raise ReadFailed(error) from error
 
     def _get(self, key: bytes) -> bytes | None:
-        if not self._is_used():
-            return None
+        return self.row(key) if self._is_used() else None
+
+    def row(self, key: bytes) -> bytes | None:
+        """Return a row of the `keys` table, even while no run is shelved."""
         pending = self._pending_under(key)
         return pending[key] if key in pending else self._stored("keys", key)
 
@@ -101,8 +103,10 @@ class Shelf:
 
     def index(self, prefix: bytes, start: bytes = b"") -> Iterator[bytes]:
         """Yield the rows of an index without its prefix, from `start`. Do not change it during the iteration."""
-        if not self._is_used():
-            return
+        return self.scan(prefix, start) if self._is_used() else iter(())
+
+    def scan(self, prefix: bytes, start: bytes = b"") -> Iterator[bytes]:
+        """Like `index`, but it also reads while no run is shelved."""
         pending = {
             key[len(prefix) :]: value for key, value in self._pending_under(prefix).items() if key.startswith(prefix)
         }

@@ -96,7 +96,7 @@ def line_of(s: State, step: Step) -> Line | None:
     """Return what a step waits for, if a shelved run can wait for that."""
     if _awaits_review(s, step):
         return Line("doubt")
-    if step.status == "queued" and step.concurrency_key and not step.holds_key:
+    if step.status == "queued" and step.waits_for:
         return Line("key")
     if step.status == "queued" or s.is_stranded(step):
         node = s.node_of(step)

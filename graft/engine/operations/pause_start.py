@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from graft.engine.records import NONE, Run, close_pause
+from graft.engine.scheduler import gates
 from graft.engine.scheduler.concurrency_keys import run_owner
 from graft.engine.state import State
 from graft.statuses import FINAL
@@ -25,7 +26,9 @@ def pause(s: State, run: Run, kind: str, reason: str, since: int = 0, note: str 
     run.paused, run.paused_at, run.pause_note = kind, s.meta.now, note
     s.record_event(run.no, 0, NONE, "paused", note or reason, run.generation)
     for step in s.steps_of_run(run.no):
-        if step.status == "queued":
+        if step.has_turn:
+            gates.return_turn(s, step)
+        elif step.status == "queued":
             s.leave_queue(step)
     if run.status == "queued" and not run.due_wall:
         s.keys.leave(run.waits_for, run_owner(run.no))

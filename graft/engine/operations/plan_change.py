@@ -13,7 +13,7 @@ from graft.engine import scopes
 from graft.engine.graph import BlockGraph
 from graft.engine.limits import carry_over_limits
 from graft.engine.records import NONE, Scope, Step
-from graft.engine.scheduler import affinity, staying
+from graft.engine.scheduler import affinity, gates, staying
 from graft.engine.state import State
 from graft.plan import Node
 from graft.plan.migration import shape
@@ -85,6 +85,8 @@ def switch_plan(s: State, scope: Scope) -> None:
         scopes.set_map_limits(s, scope)
     for step, old in zip(live, old_nodes, strict=True):
         carry_over_limits(s, step, old)
+        if step.gate_line and s.node_of(step).concurrency != old.concurrency:
+            gates.follow_rate(s, step)
         _enter_line(s, step)
 
 

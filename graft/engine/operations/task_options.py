@@ -10,7 +10,7 @@ from __future__ import annotations
 from graft.engine import steps
 from graft.engine.graph import PlanGraph
 from graft.engine.records import NONE, Run, Step
-from graft.engine.scheduler import key_rates, queue_timeout, shared_pools
+from graft.engine.scheduler import gates, queue_timeout, rate_grants, shared_pools
 from graft.engine.state import State
 from graft.namespaces import unqualified
 from graft.plan import Node
@@ -86,9 +86,10 @@ def _decided(node: Node) -> object:
 
 
 def _leave_changed_key(s: State, step: Step, old: Node, new: Node) -> None:
+    gates.leave(s, step)
     if _key(old) != _key(new) and step.holds_key:
         s.keys.leave(step.concurrency_key, steps.key_of(step))
-        key_rates.record_start(s, step.concurrency_key, steps.key_of(step))
+        rate_grants.record_start(s, step.concurrency_key, steps.key_of(step))
         step.holds_key = False
     if not step.holds_key:
         step.concurrency_key = ""
@@ -100,6 +101,8 @@ def _apply_options(s: State, step: Step, old: Node, new: Node) -> None:
     if step.concurrency_key:
         # The limit may have been raised.
         s.keys.freed[step.concurrency_key] = None
+    if _key(old) == _key(new) and old.concurrency != new.concurrency:
+        gates.follow_rate(s, step)
     if step.status == "uncertain":
         # It is evaluated after its check.
         _leave_changed_key(s, step, old, new)

@@ -20,7 +20,7 @@ from graft.engine.operations import pause
 from graft.engine.records import FROM_START, NONE, Run, Step, coalesce_key, id_key, run_key, schedule_key
 from graft.engine.registries import aliases, quotas
 from graft.engine.replay_rules import CALL_KEY_RULES
-from graft.engine.scheduler import coalescing, concurrency, fairness, key_rates, shared_pools
+from graft.engine.scheduler import coalescing, concurrency, fairness, gates, idle_gates, rate_grants, shared_pools
 from graft.engine.scheduler.concurrency import PROCEED, WAIT
 from graft.engine.scheduler.concurrency_keys import Owner, flow_key, run_owner
 from graft.engine.scheduler.key_limits import limit_of
@@ -83,10 +83,14 @@ def start(s: State, run: Run, command: StartRun, overlap: Concurrency | None) ->
             _enqueue(s, run, overlap)
             return
         s.keys.hold(schedule_key(run.schedule, run.backfill), run_owner(run.no))
-    if policy is None or concurrency.check_key(s, run.concurrency_key, policy) == PROCEED:
+    gates.follow_rate(s, run)
+    # A run that takes results cannot wait, so it starts even without a worker.
+    may_begin = bool(command.reused or command.excluded) or gates.may_begin(s, run)
+    if policy is None or (may_begin and concurrency.check_key(s, run.concurrency_key, policy) == PROCEED):
         s.record_event(run.no, 0, NONE, "running", "", 1)
         if policy is not None:
             _hold_flow_key(s, run)
+            gates.begin(s, run)
         scope = scopes.create_root(s, run, command.params)
         scopes.start_root(s, scope, dict(command.reused), frozenset(command.excluded), command.reused_updates)
         return
@@ -174,7 +178,7 @@ def check_admission(s: State, name: str, command: StartRun, overlap: Concurrency
         return None  # checked once it holds the schedule's key
     verdict = _check_flow_key(s, flow_key(name, command.key), policy, command.schedule)
     if verdict == WAIT and (command.reused or command.excluded):
-        holders = concurrency.describe_holders(s, flow_key(name, command.key))
+        holders = concurrency.describe_obstacle(s, flow_key(name, command.key), policy)
         return f"{holders}; a run that takes results of an earlier one cannot wait"
     return None if verdict in (PROCEED, WAIT) else verdict
 
@@ -228,22 +232,25 @@ def _precedes_restart(s: State, step: Step) -> bool:
 
 
 def sections(s: State) -> Iterator[Section]:
-    """Yield a section for each run that a call has superseded, and each run or step that can now acquire its key."""
-    yield from key_rates.expiries(s)
+    """Yield a section for each run that a call has superseded, and each run or step that can now advance at its key."""
+    yield from rate_grants.expiries(s)
+    yield from idle_gates.expiries(s)
     admitted = 0
     while True:
         if s.superseded_runs:
             run, reason = s.superseded_runs.pop(0)
             if run.status not in FINAL:
                 yield run.no, partial(stop, s, run, reason)
-        elif (owner := concurrency.next_owner(s)) is not None:
-            if batches.is_full(s, admitted):
-                yield 0, partial(concurrency.defer_admissions, s)
-                return
-            admitted += 1
-            yield owner[0], partial(_admit, s, owner)
-        else:
+            continue
+        at_key = concurrency.next_owner(s)
+        owner = at_key or gates.next_owner(s)
+        if owner is None:
             return
+        if batches.is_full(s, admitted):
+            yield 0, partial(concurrency.defer_admissions, s)
+            return
+        admitted += 1
+        yield owner[0], partial(_admit if at_key else _admit_at_gate, s, owner)
 
 
 def _admit(s: State, owner: Owner) -> None:
@@ -265,7 +272,21 @@ def _admit(s: State, owner: Owner) -> None:
             return
     else:
         _hold_flow_key(s, run)
+        if not gates.may_begin(s, run):
+            gates.join(s, run)
+            s.index_queued_run(run)
+            return
     _start_queued(s, run)
+
+
+def _admit_at_gate(s: State, owner: Owner) -> None:
+    record = concurrency.record_of(s, owner)
+    if s.runs[owner[0]].paused or not record.gate_line:
+        return  # It has just woken into the review of a forced failover.
+    if isinstance(record, Step):
+        concurrency.admit_at_gate(s, record)
+    else:
+        _start_queued(s, record)
 
 
 def _hold_flow_key(s: State, run: Run) -> None:
@@ -274,10 +295,11 @@ def _hold_flow_key(s: State, run: Run) -> None:
     s.keys.hold(run.concurrency_key, owner)
     # A DAG may begin with a wait, whereas an async flow begins with an attempt of its function.
     is_async = graph.blocks[0].is_async
-    key_rates.record_grant(s, run.concurrency_key, owner, graph.plan.root.concurrency, awaits_attempt=is_async)
+    rate_grants.record_grant(s, run.concurrency_key, owner, graph.plan.root.concurrency, awaits_attempt=is_async)
 
 
 def _start_queued(s: State, run: Run) -> None:
+    gates.begin(s, run)
     s.move_run(run, "start")
     run.started_wall = s.meta.clock
     scopes.start_root(s, s.scopes[run.no, 0], {}, frozenset())
@@ -289,11 +311,13 @@ def _acquire_flow_key(s: State, run: Run) -> bool:
     if policy is None:
         return True
     verdict = _check_flow_key(s, run.concurrency_key, policy, run.schedule)
-    if verdict == PROCEED:
-        _hold_flow_key(s, run)
-    elif verdict == WAIT or (run.backfill and s.meta.is_strict(run.no)):
-        # A backfill has already reported this time as queued, and a repeat would skip its cancelled run.
-        _enqueue(s, run, policy)
-    else:
+    # A backfill has already reported this time as queued, and a repeat would skip its cancelled run.
+    if verdict not in (PROCEED, WAIT) and not (run.backfill and s.meta.is_strict(run.no)):
         stop(s, run, verdict)
-    return verdict == PROCEED
+        return False
+    gates.follow_rate(s, run)
+    if verdict == PROCEED and gates.may_begin(s, run):
+        _hold_flow_key(s, run)
+        return True
+    _enqueue(s, run, policy)
+    return False

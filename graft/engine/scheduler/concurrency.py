@@ -1,7 +1,7 @@
 """Concurrency keys, which limit the runs or steps that share a key and queue the rest in FIFO order.
 
 A key belongs to a flow or a node, and is held until the run or step finishes, including during backoff. For runs, see
-also `graft.engine.scheduler.admission`, and for rates `graft.engine.scheduler.key_rates`.
+also `graft.engine.scheduler.admission`, and for rates `graft.engine.scheduler.gates`.
 
 A flow's key is shared by its runs and by the calls that async flows make to it. A call whose node has a key too
 acquires that one first, so that the `when_full` of the call applies before that of the flow. A call inside a run or a
@@ -22,9 +22,9 @@ from graft.engine.backlog import moves
 from graft.engine.commands import Decision
 from graft.engine.graph import is_task, needs_decision
 from graft.engine.records import NONE, Run, Step
-from graft.engine.replay_rules import KEY_HANDOVER_RULES, NAMED_REPLACEMENT_RULES
-from graft.engine.scheduler import key_rates
-from graft.engine.scheduler.concurrency_keys import Owner, flow_key
+from graft.engine.replay_rules import GATE_RULES, KEY_HANDOVER_RULES, NAMED_REPLACEMENT_RULES
+from graft.engine.scheduler import gates, rate_grants
+from graft.engine.scheduler.concurrency_keys import Owner, flow_key, gate_of
 from graft.engine.scheduler.key_limits import called_flow, limit_of, policy_of
 from graft.engine.state import State
 from graft.plan import Concurrency
@@ -36,20 +36,32 @@ WAIT: Final = "wait"
 
 def check_key(s: State, key: str, policy: Concurrency) -> str:
     """Return `PROCEED`, `WAIT` or a rejection reason for a new request for `key`."""
-    waiting = s.keys.count_waiting(key)
-    if not waiting and s.keys.held(key) < policy.limit and key_rates.admits_newcomer(s, key):
+    at_gate = gates.count_ahead(s, key, policy.rate)
+    if at_gate is None and _is_free(s, key, policy):
         return PROCEED
     if policy.when_full == "reject":
-        return f"{describe_holders(s, key)}, and nothing may wait for it"
+        return f"{describe_obstacle(s, key, policy)}, and nothing may wait for it"
+    waiting = s.keys.count_waiting(key) + (at_gate or 0)
     if policy.when_full == "queue" and policy.max_queue is not None and waiting >= policy.max_queue:
-        return f"{describe_holders(s, key)}, and {waiting} wait for it already"
+        return f"{describe_obstacle(s, key, policy)}, and {waiting} wait for it already"
     return WAIT
 
 
-def describe_holders(s: State, key: str) -> str:
+def _is_free(s: State, key: str, policy: Concurrency) -> bool:
+    """Return whether a newcomer can hold a key at once. It may still have to wait at the gate."""
+    return not s.keys.count_waiting(key) and s.keys.held(key) < policy.limit and rate_grants.admits_newcomer(s, key)
+
+
+def describe_obstacle(s: State, key: str, policy: Concurrency) -> str:
     """Describe the holders of a key, or its rate if only that is in the way."""
-    if (rate := key_rates.sole_obstacle(s, key)) is not None:
-        return key_rates.describe(rate)
+    if policy.rate is not None and s.meta.rules >= GATE_RULES and s.keys.held(key) < policy.limit:
+        return gates.describe(key, policy.rate)
+    return describe_holders(s, key)
+
+
+def describe_holders(s: State, key: str) -> str:
+    if (grants := rate_grants.sole_obstacle(s, key)) is not None:
+        return gates.describe(key, (grants.count, grants.per_ms))
     runs = sorted({owner[0] for owner in s.keys.all_holders(key)})
     more = f" and {len(runs) - 1} more" if len(runs) > 1 else ""
     first = s.unfinished_run(runs[0]) if runs else None
@@ -92,6 +104,8 @@ def next_owner(s: State) -> Owner | None:
 
 def _admissible(s: State, key: str) -> Owner | None:
     """Return the first waiter of a key, in memory or shelved, if it can acquire the key now."""
+    if gate_of(key):
+        return None  # See `gates.next_owner`.
     if (shelved := s.keys.shelved_head(key)) is not None:
         owner, limit = shelved
     elif s.keys.queue.has_line(key):
@@ -99,7 +113,7 @@ def _admissible(s: State, key: str) -> Owner | None:
         limit = limit_of(s, key, owner)
     else:
         return None
-    return owner if s.keys.held(key) < limit and key_rates.is_open(s, key) else None
+    return owner if s.keys.held(key) < limit and rate_grants.is_open(s, key) else None
 
 
 def defer_admissions(s: State) -> None:
@@ -165,16 +179,18 @@ def ancestors(s: State, step: Step) -> Iterator[Step]:
 def _request(s: State, step: Step, policy: Concurrency, decision: Decision | None) -> None:
     """Apply a policy to a step that needs its `concurrency_key`."""
     verdict = check_key(s, step.concurrency_key, policy)
-    if verdict == PROCEED:
+    if verdict not in (PROCEED, WAIT):
+        step.concurrency_key = ""
+        steps.finish(s, step, "failed", verdict[:200], error=errors.step_error(s, step, "rejected", verdict))
+        return
+    gates.follow_rate(s, step)
+    if _is_free(s, step.concurrency_key, policy):
         s.edit(step)
         step.holds_key = True
         s.keys.hold(step.concurrency_key, steps.key_of(step))
-        steps.launch(s, step, s.node_of(step), decision)
+        if _pass_gate_or_queue(s, step):
+            steps.launch(s, step, s.node_of(step), decision)
         _record_grant(s, step)
-        return
-    if verdict != WAIT:
-        step.concurrency_key = ""
-        steps.finish(s, step, "failed", verdict[:200], error=errors.step_error(s, step, "rejected", verdict))
         return
     reason = replaced_by(s, step.run)
     for other in superseded(s, step.concurrency_key, policy):
@@ -207,20 +223,47 @@ def admit(s: State, step: Step) -> None:
     s.keys.leave(step.concurrency_key, key)
     s.keys.hold(step.concurrency_key, key)
     s.move(step, "admit")
-    step.holds_key, step.due = True, 0
+    step.holds_key = True
+    step.due = 0
+    if _pass_gate_or_queue(s, step):
+        _continue(s, step)
+    _record_grant(s, step)
+
+
+def _pass_gate_or_queue(s: State, step: Step) -> bool:
+    """Return whether the new holder of a key can continue. A task always can, since its attempts pass the gate."""
+    if is_task(s.node_of(step)):
+        return True
+    if not gates.may_begin(s, step):
+        steps.enqueue(s, step, KEY_WAIT)
+        return False
+    gates.begin(s, step)
+    return True
+
+
+def admit_at_gate(s: State, step: Step) -> None:
+    """Advance the first step of a line at an open gate."""
+    if is_task(s.node_of(step)):
+        gates.take_turn(s, step)
+        return
+    gates.begin(s, step)
+    s.move(step, "admit")
+    _continue(s, step)
+
+
+def _continue(s: State, step: Step) -> None:
     node = s.node_of(step)
     if is_task(node) or not needs_decision(node, s.level_of(step)):
         steps.launch(s, step, node, None)
     else:
         s.effects.append(steps.decide(s, step))  # the first decision was not stored
-    _record_grant(s, step)
 
 
 def _record_grant(s: State, step: Step) -> None:
-    """Count a step that has just acquired its key against the key's rate."""
+    """Count a step that has just acquired its key against the key's rate, under the rules before gates."""
     key = step.concurrency_key
     owner = steps.key_of(step)
-    key_rates.record_grant(s, key, owner, policy_of(s, key, owner), awaits_attempt=step.status == "queued")
+    rate_grants.record_grant(s, key, owner, policy_of(s, key, owner), awaits_attempt=step.status == "queued")
 
 
 def reserve_keys(s: State, step: Step, reserved: Counter[str]) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from graft.engine.backlog import rows
 from graft.engine.backlog.shelf import Shelf
-from graft.engine.records import NONE
+from graft.engine.records import NONE, Run, Step
 from graft.engine.scheduler.queue import ReadyQueue
 from graft.ids import StepKey
 
@@ -16,6 +16,20 @@ def run_owner(run: int) -> Owner:
     return (run, 0, NONE)
 
 
+def owner_of(record: Run | Step) -> Owner:
+    return run_owner(record.no) if isinstance(record, Run) else (record.run, record.scope, record.ordinal)
+
+
+def line_name(key: str, number: int) -> str:
+    """Return the name of a line at a key's gate. No key has it, since the names of flows have no spaces."""
+    return f"rate {number:x} {key}"
+
+
+def gate_of(name: str) -> str:
+    """Return the key in a `line_name`, or an empty string for the name of a key."""
+    return name.split(" ", 2)[2] if name.startswith("rate ") else ""
+
+
 def flow_key(flow: str, key: str) -> str:
     """Return the full name of a flow's key, given the flow's stored name and the evaluated `concurrency.key`."""
     return f"{flow}:{key}" if key else flow
@@ -24,7 +38,8 @@ def flow_key(flow: str, key: str) -> str:
 class KeyIndex:
     """Holders and waiters by key. `freed` lists the keys whose next waiter may now be admissible.
 
-    `holders` and `queue` have only the runs in memory. The counts include shelved ones.
+    `holders` and `queue` have only the runs in memory. The counts include shelved ones. The lines at gates have waiters
+    here too, but no holders.
     """
 
     def __init__(self, shelf: Shelf) -> None:
@@ -73,6 +88,14 @@ class KeyIndex:
         if self.queue.has_line(key) and self.queue.head(key)[0] < position:
             return None
         return (rows.run_of(row), scope, ordinal), limit
+
+    def head(self, key: str) -> tuple[int, Owner] | None:
+        """Return the position and the first waiter, in memory or shelved."""
+        heads = [self.queue.head(key)] if self.queue.has_line(key) else []
+        if (row := self._shelf.first(rows.key_waiters(key))) is not None:
+            position, _, scope, ordinal = rows.WAITER.unpack_from(row)
+            heads.append((position, (rows.run_of(row), scope, ordinal)))
+        return min(heads, default=None)
 
     def waiting(self, key: str) -> list[Owner]:
         """Return the waiters in memory, in order."""

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from graft.engine import steps
 from graft.engine.records import END_TOPIC, Step
-from graft.engine.scheduler import key_rates
+from graft.engine.scheduler import rate_grants
 from graft.engine.scheduler.concurrency import record_of
 from graft.engine.scheduler.concurrency_keys import Owner, run_owner
 from graft.engine.state import State
@@ -59,7 +59,7 @@ def _dependents(s: State, owner: Owner, blocked: Set[Owner], limit: int) -> Iter
                 yield from ((call, "") for call in calls if s.steps[call].awaits_peer)
     for key in record.keys:
         holders = s.keys.holders.get(key, {})
-        if key_rates.sole_obstacle(s, key) is not None:
+        if rate_grants.sole_obstacle(s, key) is not None:
             continue
         if owner in holders and holders.keys() <= blocked and len(holders) == s.keys.held(key):
             yield from ((waiter, key) for _, waiter in s.keys.queue.waiting(key, limit))

@@ -19,11 +19,11 @@ from graft.plan.quantities import render_duration
 from graft.reasons import parse_reason
 
 
-def start(s: State, step: Step) -> None:
-    """Start the timeout of a newly queued step."""
+def start(s: State, step: Step, elapsed_ms: int = 0) -> None:
+    """Start the timeout of a newly queued step. It does not run while the step waits at the gate of its key."""
     limit = s.node_of(step).queue_timeout_ms
-    if limit is not None:
-        step.due = s.time_of(step.run) + limit
+    if limit is not None and (step.has_turn or not step.gate_line):
+        step.due = s.time_of(step.run) + max(min(limit, 1), limit - elapsed_ms)
         s.set_timer(step.due, step.run, step.scope, step.ordinal)
 
 

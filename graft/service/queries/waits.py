@@ -10,9 +10,10 @@ from graft.engine import Engine
 from graft.engine.census import Topic
 from graft.engine.driver.state.paths import Paths
 from graft.engine.graph import PlanGraph
-from graft.engine.records import NONE, Lane, Pool, QueuePause, Run, Step
-from graft.engine.scheduler import key_rates
-from graft.engine.scheduler.concurrency_keys import Owner, run_owner
+from graft.engine.records import NONE, Gate, GateLine, Lane, Pool, QueuePause, Run, Step
+from graft.engine.scheduler import gates, rate_grants
+from graft.engine.scheduler.concurrency import record_of
+from graft.engine.scheduler.concurrency_keys import Owner, gate_of, run_owner
 from graft.engine.scheduler.deadlocks import MAX_VISITED, MAX_VISITED_IN_LIST, Deadlock, find_deadlock
 from graft.engine.scheduler.key_limits import limit_of
 from graft.engine.scheduler.placement import describe_pause
@@ -26,7 +27,7 @@ from graft.plan.calls import is_function
 from graft.plan.named_queues import DEFAULT_QUEUE, queue_key
 from graft.plan.pools import NO_LIMIT, render_rate
 from graft.service.queries.missing_workers import no_worker_reason
-from graft.statuses import INTERRUPTED, KEY_WAIT, POOL_WAIT
+from graft.statuses import INTERRUPTED, KEY_WAIT, NO_APP_WORKER, POOL_WAIT
 
 if TYPE_CHECKING:
     from graft.api.resources import ResourceView
@@ -60,8 +61,8 @@ class WaitInspector:
             return ""
         if step.awaits_peer:
             return self._peer_reason(step, is_thorough=with_position)
-        if step.concurrency_key and not step.holds_key:
-            return self._key_reason(step.concurrency_key, key, with_position=with_position)
+        if step.waits_for:
+            return self._key_reason(step.waits_for, key, with_position=with_position)
         if shelved is not None:
             return self._shelved_reason(shelved, step)
         line, reason, lines = s.line_of(step), "", set[int]()
@@ -137,7 +138,7 @@ class WaitInspector:
         if run.shelved is not None:
             return self._shelved_pause(run, holder)
         step = s.steps.get(holder)
-        if step is None or step.status != "queued" or (step.concurrency_key and not step.holds_key):
+        if step is None or step.status != "queued" or step.waits_for:
             return None
         return s.placement.pause_of(s.line_of(step).requirements)
 
@@ -190,18 +191,29 @@ class WaitInspector:
         return self._key_reason(run.waits_for, run_owner(run.no), with_position=with_position)
 
     def key_holders(self, key: str) -> list[Owner]:
-        """Return the holders that keep a concurrency key from its waiters, in order and including shelved ones."""
+        """Return the holders of a key, in order and including shelved ones, or the step with the turn of a line."""
         s = self.engine.state
-        rate = key_rates.sole_obstacle(s, key)
-        return s.keys.all_holders(key) if rate is None else list(rate.unstarted)
+        if (gate := s.gates.get(gate_of(key))) is not None:
+            return [line.turn for line in gate.lines if line.name == key and line.turn is not None]
+        grants = rate_grants.sole_obstacle(s, key)
+        return s.keys.all_holders(key) if grants is None else list(grants.unstarted)
+
+    def _describe_gate(self, gate: Gate, line: GateLine, turn: str) -> str:
+        """Describe what holds up a line. `turn` names the step that is ahead in it, if any."""
+        if gate.opens_at > self.engine.state.meta.wall or not (turn or line.app):
+            return gates.describe(gate.name, gate.rate)
+        if turn:
+            return f"the key `{gate.name}` starts its steps in order, and {turn} must start first"
+        reason = f"{NO_APP_WORKER}{unqualified(line.app)}, release {line.release}, is connected"
+        return f"{reason}; {start_worker_hint(unqualified(line.app), reason)}"
 
     def _key_reason(self, key: str, owner: Owner, *, with_position: bool) -> str:
         keys = self.engine.state.keys
         owners = self.key_holders(key)
         holders = self._names(owners, owner[0])
         text = f"{KEY_WAIT}: the key `{key}` is held by {holders}" if holders else KEY_WAIT
-        if (rate := key_rates.sole_obstacle(self.engine.state, key)) is not None:
-            text = f"{KEY_WAIT}: {key_rates.describe(rate)}" + (f"; {holders} must start first" if holders else "")
+        if (gate := self.engine.state.gates.get(gate_of(key))) is not None and (line := gate.line(key)) is not None:
+            text = f"{KEY_WAIT}: {self._describe_gate(gate, line, holders)}"
         if self._find_deadlock(owner, is_thorough=with_position) is not None:
             waiter = "run" if owner[2] == NONE else "call"
             return f"{text}; deadlock: the holder waits for this {waiter}; {_BREAK_DEADLOCK}"
@@ -305,16 +317,22 @@ class WaitInspector:
 
         s = self.engine.state
         queue = s.keys.queue
-        for name in chain(queue.lines(), (name for name in s.keys.holders if not queue.has_line(name))):
+        contended = dict.fromkeys(gate_of(name) or name for name in queue.lines())
+        for name in chain(contended, (name for name in s.keys.holders if name not in contended)):
             owner = queue.head(name)[1] if queue.has_line(name) else max(s.keys.holders[name])
             if not belongs_to(namespace, s.runs[owner[0]].id):
                 continue
-            holders = s.keys.all_holders(name)
-            waiting = s.keys.count_waiting(name)
-            names = self._holders(holders, namespace)
+            gate = gates.find(s, name)
+            at_gate = 0 if gate is None else sum(line.size for line in gate.lines)
+            # Those at the gate count as waiting. They hold the key too, and may be a whole backlog on disk.
+            holders = s.keys.holders.get(name, ()) if at_gate else s.keys.all_holders(name)
+            started = (holder for holder in holders if not (at_gate and record_of(s, holder).gate_line))
+            used = s.keys.held(name) - at_gate
+            waiting = s.keys.count_waiting(name) + at_gate
             limit = limit_of(s, name, owner)
-            rate = render_rate(record.count, record.per_ms) if (record := s.key_rates.get(name)) else ""
-            yield ResourceView("key", name, None if limit == NO_LIMIT else limit, len(holders), waiting, rate, names)
+            rate = "" if gate is None else render_rate(*gate.rate)
+            names = self._holders(started, namespace)
+            yield ResourceView("key", name, None if limit == NO_LIMIT else limit, used, waiting, rate, names)
 
     def _machines(self, namespace: str | None) -> Iterator[ResourceView]:
         from graft.api.resources import ResourceView

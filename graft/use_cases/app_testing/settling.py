@@ -138,9 +138,9 @@ class Settler(MemberObserver):
         state = self._host.engine.state
         if refill_at := state.refill_at:
             yield _Timer(refill_at - stamp["now"], is_timeout=False)
-        for key, rate in state.key_rates.items():
-            if not rate.unstarted and state.keys.count_waiting(key):
-                yield _Timer(rate.expires_at - stamp["wall"], is_timeout=False)
+        for gate in state.gates.values():
+            if gate.opens_at > state.meta.wall and any(state.keys.count_waiting(line.name) for line in gate.lines):
+                yield _Timer(gate.wakes_at - stamp["wall"], is_timeout=False)
         for run in map(view.run, view.live_runs()):
             if run is not None and not run.paused:
                 yield from self._timers_of(run, **stamp)

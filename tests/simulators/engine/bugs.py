@@ -168,9 +168,9 @@ APP_BUGS: Final[tuple[Bug, ...]] = (
     ),
     _bug(
         "41",
-        "the rate of a key counts from the grant, so a backlog starts at once",
-        "scheduler.key_rates:record_grant",
-        "if not awaits_attempt:",
+        "the step with the turn starts although another has closed the gate",
+        "scheduler.gates:try_start",
+        "if gate.opens_at <= s.meta.wall:",
         "if True:",
     ),
 )

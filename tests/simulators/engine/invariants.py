@@ -13,9 +13,9 @@ from graft.engine.items import ends_batch
 from graft.engine.limits import step_timeout
 from graft.engine.operations import answers, key_choice, releases
 from graft.engine.records import NONE, UNDO, BufferedAnswer, Run, Scope, Step, attempt_marker
-from graft.engine.replay_rules import FAIR_RULES, OLD_HISTORY_RULES
+from graft.engine.replay_rules import FAIR_RULES, GATE_RULES, OLD_HISTORY_RULES
 from graft.engine.scheduler.concurrency import is_held_by_caller
-from graft.engine.scheduler.concurrency_keys import Owner, run_owner
+from graft.engine.scheduler.concurrency_keys import Owner, gate_of, owner_of, run_owner
 from graft.engine.scheduler.key_limits import limit_of
 from graft.engine.scheduler.placement import choose, pick
 from graft.engine.scheduler.pool_ledger import DeclarationIndex, wait_ms
@@ -180,7 +180,7 @@ def queue_matches_records(s: State) -> None:
     queued = {
         (step.run, step.scope, step.ordinal)
         for step in s.steps.values()
-        if step.status == "queued" and not s.runs[step.run].paused and (step.holds_key or not step.concurrency_key)
+        if step.status == "queued" and not s.runs[step.run].paused and not step.waits_for
     }
     assert set(s.queue) == queued, f"queue {sorted(s.queue)} but queued are {sorted(queued)}"
 
@@ -252,15 +252,15 @@ def concurrency_keys_match_records(s: State) -> None:
             assert not is_held_by_caller(s, step, step.concurrency_key), f"{step} competes with its own caller"
         if step.holds_key:
             holders.setdefault(step.concurrency_key, set()).add(key)
-        elif step.concurrency_key and step.status == "queued" and not s.runs[step.run].paused:
-            waiting.setdefault(step.concurrency_key, set()).add(key)
+        if step.waits_for and step.status == "queued" and not s.runs[step.run].paused:
+            waiting.setdefault(step.waits_for, set()).add(key)
     assert holders == {name: set(owners) for name, owners in s.keys.holders.items()}, "index of key holders"
     assert waiting == {name: set(s.keys.waiting(name)) for name in s.keys.queue.lines()}, "index of key waiters"
     for name, owners in holders.items():
         bound = [owner for owner in owners if not s.runs[owner[0]].previous_plans]  # an upgrade never revokes a key
         assert len(bound) <= max(limit_of(s, name, owner) for owner in owners), f"too many hold {name}"
     for name in waiting:
-        if s.keys.shelved_head(name) is not None:
+        if gate_of(name) or s.keys.shelved_head(name) is not None:
             continue  # The first in line may be on disk.
         _, first = s.keys.queue.head(name)
         # Keys are granted in batches, so one may be free while the engine is behind.
@@ -270,8 +270,40 @@ def concurrency_keys_match_records(s: State) -> None:
         )
 
 
+def gates_match_records(s: State) -> None:
+    """Check that each gate counts its owners, and that no line waits at an open gate without a reason."""
+    owners = [owner for owner in (*s.runs.values(), *s.steps.values()) if owner.gate_line]
+    sizes = Counter(owner.gate_line for owner in owners)
+    turns = {step.gate_line: owner_of(step) for step in s.steps.values() if step.has_turn}
+    assert len(turns) == sum(step.has_turn for step in s.steps.values()), "two steps have the turn of one line"
+    for owner in owners:
+        assert owner.status == "queued" or (isinstance(owner, Step) and s.is_stranded(owner)), f"{owner} is at a gate"
+        assert gate_of(owner.gate_line) == owner.concurrency_key, f"{owner} is at the gate of another key"
+        assert s.gates[owner.concurrency_key].line(owner.gate_line), f"{owner} is in no line"
+    for gate in s.gates.values():
+        assert gate.lines, f"the idle {gate} is in memory"
+        for line in gate.lines:
+            is_turn_shelved = line.turn is not None and line.turn[0] not in s.runs
+            assert is_turn_shelved or line.turn == turns.get(line.name), f"{line} names the wrong step"
+            assert line.turn is None or is_turn_shelved or not s.runs[line.turn[0]].paused, f"{line} is held by a pause"
+            on_disk = s.keys.count_waiting(line.name) - s.keys.queue.count(line.name) + is_turn_shelved
+            # The paused runs on disk are in no index.
+            uncounted = line.size - sizes[line.name] - on_disk
+            assert not uncounted or (uncounted > 0 and s.meta.backlog_failovers), f"{line} has the wrong size"
+            if line.turn is not None or not s.keys.count_waiting(line.name):
+                continue
+            if gate.opens_at > s.meta.wall:
+                assert s.gate_timers.number(gate.name) == gate.opens_at, f"{gate} is not watched"
+                assert (gate.wakes_at, 0, 0, NONE) in s.wakes, f"{gate} has no timer"
+            elif not s.meta.is_behind:
+                assert line.app, f"{line} waits at an open gate"
+                served = {release.release for release in s.releases_of(line.app) if release.has_workers}
+                assert not served or served.isdisjoint({line.release, s.apps[line.app].current}), f"{line} has a worker"
+
+
 def rates_of_keys_expire(s: State) -> None:
-    """Check that each record of a rate awaits the start of a holder, or else its timer, so that idle keys have none."""
+    """Check that each record of old grants awaits the start of a holder, or else its timer."""
+    assert not (s.key_rates and s.meta.rules >= GATE_RULES), "grants have outlived their rules"
     for name, rate in s.key_rates.items():
         assert rate.grants_left >= 0, f"{rate} has granted too much"
         assert set(rate.unstarted) <= set(s.keys.all_holders(name)), f"{rate} waits for one that has left"
@@ -591,6 +623,7 @@ INVARIANTS: Final[tuple[Callable[[State], None], ...]] = (
     pool_usage_matches_attempts,
     shared_pools_obey_every_run,
     concurrency_keys_match_records,
+    gates_match_records,
     rates_of_keys_expire,
     flows_count_their_runs,
     activities_match_steps,

@@ -6,7 +6,6 @@ from collections.abc import Container, Iterator
 from typing import NamedTuple
 
 from graft.engine.records import NONE, STATE_TOPIC
-from graft.engine.scheduler import key_rates
 from graft.ids import StepKey
 from graft.sim.flow.interfaces import FlowMember
 
@@ -58,7 +57,7 @@ class WaitGraph:
     def _key_waits(self) -> Iterator[Wait]:
         keys = self._state.keys
         for key, holders in keys.holders.items():
-            for waiter in () if key_rates.sole_obstacle(self._state, key) else keys.waiting(key):
+            for waiter in keys.waiting(key):
                 for run in {holder[0] for holder in holders} - {waiter[0]}:
                     yield Wait(waiter, run, f"the concurrency key `{key}`, held by")
 

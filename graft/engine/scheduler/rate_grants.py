@@ -1,11 +1,7 @@
-"""The `rate` of a concurrency key, which spaces out the starts of its runs or steps.
+"""The `rate` of a concurrency key before `GATE_RULES`, which old logs and clusters that are being upgraded still need.
 
-A grant of the key closes it until a `KeyRate` expires, so only the keys that were used within their interval have any
-state. The interval counts from the first attempt of the owner. If it counted from the grant, a backlog would collect
-grants while no worker is free, and then start all at once.
-
-A token bucket, as pools have, was rejected: its burst admits twice the rate in the first second. The interval is in
-wall time, because engine time stands still between two commands on a data directory.
+A grant of the key closes it until a `KeyRate` expires, and the interval counts from the first attempt of the owner.
+Under later rules there are no such records, and nothing here has an effect.
 """
 
 from __future__ import annotations
@@ -16,13 +12,15 @@ from functools import partial
 from typing import Final
 
 from graft.engine import batches
-from graft.engine.records import NONE, KeyRate
+from graft.engine.records import NONE, Gate, KeyRate
+from graft.engine.replay_rules import GATE_RULES
+from graft.engine.scheduler import idle_gates
 from graft.engine.scheduler.concurrency_keys import Owner
 from graft.engine.state import Section, State
 from graft.plan import Concurrency
-from graft.plan.pools import render_rate
+from graft.plan.pools import interval_us
 
-BATCH_MS: Final = 50  # a higher rate than one start in this time grants several at once; changing it needs new rules
+BATCH_MS: Final = 50  # a higher rate than one start in this time grants several at once
 
 
 def is_open(s: State, key: str) -> bool:
@@ -46,13 +44,9 @@ def sole_obstacle(s: State, key: str) -> KeyRate | None:
     return rate if rate is not None and not rate.grants_left and s.keys.held(key) < rate.limit else None
 
 
-def describe(rate: KeyRate) -> str:
-    return f"the key `{rate.name}` has reached its rate of {render_rate(rate.count, rate.per_ms)}"
-
-
 def record_grant(s: State, key: str, owner: Owner, policy: Concurrency | None, *, awaits_attempt: bool) -> None:
     """Count a grant against the policy's rate, if it has one. The owner starts now, unless it `awaits_attempt`."""
-    if policy is None or policy.rate is None:
+    if policy is None or policy.rate is None or s.meta.rules >= GATE_RULES:
         return
     rate = s.key_rates.get(key)
     if rate is None:
@@ -76,7 +70,7 @@ def record_start(s: State, key: str, owner: Owner) -> None:
         return
     s.edit(rate)
     rate.unstarted = tuple(other for other in rate.unstarted if other != owner)
-    rate.until_us = max(rate.until_us, 1000 * s.meta.wall) - (-1000 * rate.per_ms // rate.count)
+    rate.until_us = max(rate.until_us, 1000 * s.meta.wall) + interval_us((rate.count, rate.per_ms))
     s.set_rate_timer(rate)
 
 
@@ -92,6 +86,17 @@ def expiries(s: State) -> Iterator[Section]:
             expired[key] = rate
     if expired:
         yield 0, partial(_delete, s, list(expired.values()))
+
+
+def convert_to_gates(s: State) -> None:
+    """Replace all records. The waiters of their keys then move to the gates in batches, and keep their order."""
+    records = sorted(s.key_rates.values(), key=lambda record: record.name)
+    for record in records:
+        gate = Gate(record.name, (record.count, record.per_ms))
+        if record.until_us:
+            gate.started_us = record.until_us - interval_us(gate.rate)
+        idle_gates.write(s, gate)
+    _delete(s, records)
 
 
 def _delete(s: State, rates: list[KeyRate]) -> None:
