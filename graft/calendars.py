@@ -112,6 +112,18 @@ def _cron_times(cron: str, zone: ZoneInfo, after: int) -> Iterator[int]:
     yield from sorted({shifted for shifted in deferred if shifted > after})
 
 
+def first_common_time(one: DeclaredSchedule, other: DeclaredSchedule, after: int, until: int) -> int | None:
+    """Return the first time later than `after`, and up to `until`, that both schedules include."""
+    for _ in range(MAX_TIMES_PER_CALL):
+        times = [next(scheduled_times(schedule, after), until + 1) for schedule in (one, other)]
+        if max(times) > until:
+            return None
+        if min(times) == max(times):
+            return times[0]
+        after = max(times) - 1
+    return None
+
+
 def local_time(schedule: DeclaredSchedule, scheduled_at: int) -> datetime:
     """Convert a timestamp to the schedule's time zone."""
     return datetime.fromtimestamp(scheduled_at // 1000, _zone(schedule.tz))

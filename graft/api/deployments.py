@@ -9,7 +9,7 @@ from attrs import field, frozen
 from graft.api.runs import LOCAL
 from graft.errors import RunConflict
 from graft.plan import Plan
-from graft.plan.deployment import KEEP_ALL, DeclaredSchedule, DeclaredTrigger, RunRetention
+from graft.plan.deployment import KEEP_ALL, DeclaredSchedule, DeclaredTrigger, RunRetention, decode_schedule
 
 MAX_VERSION_NUMBER: Final = 2**31 - 1
 
@@ -201,6 +201,8 @@ class ScheduleView:
         app: The app of its flow, if any.
         params: The params that it passes at its next time.
         rule: Its encoded declaration, for Graft's own use.
+        waiting_runs: The number of its runs that wait for an earlier one, a slot or a worker.
+        tenant: The tenant of its runs, if any.
     """
 
     name: str
@@ -223,6 +225,8 @@ class ScheduleView:
     params: dict[str, Any] = field(factory=dict, hash=False)
     rule: str = field(default="", repr=False)
     problem: str = ""
+    tenant: str = ""
+    waiting_runs: int = 0
 
     @property
     def local_name(self) -> str:
@@ -236,11 +240,16 @@ class ScheduleQuery:
 
     Attributes:
         name: The exact name.
-        search: A part of the name, in any case.
+        search: Words that must each occur in the name, the tenant or the params, in any case.
         after: The name after which the page begins.
         limit: The size of the page.
         by_urgency: Instead of a page, select for each flow the `limit` schedules that are due first, and as many of
             those whose latest time started no run.
+        tenant: The exact tenant.
+        state: `paused`, or `broken` for those that the current version of their flow cannot serve.
+        is_declared: Omit those that programs have created.
+        broken_by: Only those that this version of their flow could not serve, although the current one can.
+        is_brief: Return only `name`, `flow` and `paused`, which is much faster.
     """
 
     name: str = ""
@@ -248,12 +257,23 @@ class ScheduleQuery:
     after: str = ""
     limit: int = 0
     by_urgency: bool = False
+    tenant: str = ""
+    state: str = ""
+    is_declared: bool = False
+    broken_by: int = 0
+    is_brief: bool = False
 
-    def matches(self, name: str) -> bool:
-        return name > self.after and self.name in ("", name) and self.search.lower() in name.lower()
+    def admits(self, view: ScheduleView) -> bool:
+        """Apply the filters that a member of the previous release ignores. A brief view is from a later one."""
+        if not view.rule:
+            return True
+        has_state = {"paused": view.paused, "broken": view.problem}.get(self.state, True)
+        has_tenant = self.tenant in ("", decode_schedule(view.rule.encode()).tenant)
+        return bool(has_state) and has_tenant and not (self.broken_by or (self.is_declared and view.is_dynamic))
 
 
 ALL_SCHEDULES: Final = ScheduleQuery()
+DECLARED_SCHEDULES: Final = ScheduleQuery(is_declared=True)
 URGENT_SCHEDULES: Final = ScheduleQuery(limit=100, by_urgency=True)
 
 

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 import re
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, TypedDict, get_args
 from uuid import UUID
@@ -12,6 +13,7 @@ from graft.api.deployments import ScheduleQuery, ScheduleView
 from graft.api.validation import given_params, validate_values
 from graft.calendars import check_schedule, describe_cron, scheduled_times
 from graft.errors import ExpressionError, GraftError, InvalidParams, UsageError
+from graft.formatting import counted
 from graft.plan import Plan
 from graft.plan.apps import split_app_base
 from graft.plan.deployment import DYNAMIC_NAME, CatchUp, DeclaredSchedule, Overlap, decode_schedule, encode_schedule
@@ -178,12 +180,31 @@ def describe_rule(rule: bytes, base: str, paused: str, last_time: int, now: int)
         app="" if release is None else release.app,
         params=params,
         rule=rule.decode(),
+        tenant=declared.tenant,
     )
 
 
-async def remove_dynamic(service: Service, name: str) -> bool:
+def waiting_runs_warning(removed: ScheduleView, flags: str = "") -> str:
+    """Return the warning about the runs of a removed schedule that will still start, or ""."""
+    if not removed.waiting_runs:
+        return ""
+    return (
+        f"{counted(removed.waiting_runs, 'waiting run')} of {removed.name} will still start; "
+        f"""to prevent that, run `graft cancel --where "schedule == '{removed.name}' and queued"{flags}`"""
+    )
+
+
+async def _log_warning(text: str) -> None:
+    logging.getLogger("graft.app").warning(text)
+
+
+async def remove_dynamic(service: Service, name: str, warn: Callable[[str], Awaitable[None]] = _log_warning) -> bool:
     """Delete a dynamic schedule, and return whether it existed. Raises UsageError for a declared one."""
     found = await service.schedules("", ScheduleQuery(name=name))
     if found and not found[0].is_dynamic:
         raise UsageError(f"the schedule {name} is declared by its flow", hint="remove it from the flow's `schedules`")
-    return bool(found and await service.remove_schedules([name]))
+    if not (found and await service.remove_schedules([name])):
+        return False
+    if warning := waiting_runs_warning(found[0]):
+        await warn(warning)
+    return True

@@ -283,7 +283,8 @@ class StateReader(ABC):
         return self._history.audit_page(chain, start)
 
     async def schedules(self, flow: str = "", query: ScheduleQuery | None = None) -> Sequence[ScheduleView]:
-        return self._local(self._history.schedules(self._now(), self.namespace, flow and self._stored(flow), query))
+        stored_flow = flow and self._stored(flow)
+        return self._local(await self._history.schedules(self._now(), self.namespace, stored_flow, query))
 
     async def deployments(self) -> Sequence[DeploymentSummary]:
         return [self._local(flow) for flow in self._history.deployments() if belongs_to(self.namespace, flow.name)]

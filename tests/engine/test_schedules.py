@@ -31,7 +31,7 @@ from graft.engine.registries.schedules import (
 )
 from graft.engine.replay_rules import STRICT_RULES
 from graft.plan import Concurrency, encode
-from graft.plan.deployment import DeclaredSchedule, encode_schedule, scheduled_run_id
+from graft.plan.deployment import LATE_MS, DeclaredSchedule, encode_schedule, scheduled_run_id
 from graft.plan.pools import NO_LIMIT
 from tests.support.engines import EngineHarness, flow, task
 
@@ -304,7 +304,10 @@ def test_schedule_resets_only_when_changed(driven: EngineHarness) -> None:
     scheduled_time = schedule(driven)
     driven.timers(5000)
     assert schedule(driven) == scheduled_time
-    assert schedule(driven, catch_up="all") == scheduled_time + 5000
+    assert schedule(driven, catch_up="all") == scheduled_time, "the times that are due still fire"
+    driven.timers(LATE_MS)
+    schedule(driven)
+    assert schedule(driven, catch_up="all") == scheduled_time + 5000, "those that were missed do not"
     driven.apply(SetClockOffset(-3000, **driven.stamp()))
     assert schedule(driven, catch_up="last") == scheduled_time + 5000, "a clock that was set back brings nothing back"
     schedule(driven, paused=True)

@@ -110,3 +110,28 @@ async def test_a_program_creates_searches_and_backfills_schedules(api):
     assert (await api.put("/schedules/f:7", json=body, headers=as_user("bob", "viewer"))).status_code == 403
     await api.service.remove_deployment("f")
     assert (await api.read("/schedules"))["items"] == []
+
+
+CUSTOMERS = "params.customer = { type = 'string', default = '' }\nnodes.a.wait = 'approval'\n"
+
+
+async def test_an_operator_finds_schedules_and_sees_which_ones_a_rollback_breaks(api):
+    async def found(**filters):
+        page = await api.read("/schedules", **filters)
+        return [item["name"] for item in page["items"]], page["total"]
+
+    await api.service.deploy(Deploy(api.compile("nodes.a.value = 1").plan, "/"))
+    await api.service.deploy(Deploy(api.compile(CUSTOMERS).plan, "/"))
+    for name, keys in enumerate([{"params": {"customer": "Émile Zola"}}, {"tenant": "acme"}, {"tenant": "acme-eu"}]):
+        await api.put(f"/schedules/f:{name}", json={"cron": "@yearly", "paused": name > 0, **keys})
+    assert await found(search="zola éMILE ") == (["f:0"], None)
+    assert await found(search="ACME") == (["f:1", "f:2"], None)
+    assert await found(search="yearly") == ([], None)
+    assert await found(tenant="acme") == (["f:1"], None)
+    assert await found(state="paused", limit=1) == (["f:1"], 2)
+    assert await found(state="broken") == ([], 0)
+
+    assert "1 schedule (f:0)" in (await api.read("/flows/f/changes", version=1, against=2))["warning"]
+    await api.post_ok("/flows/f/rollback")
+    assert await found(state="broken") == (["f:0"], 1)
+    assert not (await api.read("/flows/f/changes", version=2, against=1))["warning"]

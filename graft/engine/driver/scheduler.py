@@ -15,9 +15,10 @@ from functools import lru_cache, partial
 from typing import Any, Final
 
 import msgspec
+from attrs import evolve
 
 from graft.api.validation import scheduled_params
-from graft.calendars import Due, next_due, next_start
+from graft.calendars import Due, first_common_time, next_due, next_start
 from graft.engine import Engine
 from graft.engine.batches import BATCH_SIZE
 from graft.engine.commands import Command, FireSchedule, SetClockOffset, UnpauseRun
@@ -30,7 +31,7 @@ from graft.engine.records import Schedule
 from graft.engine.registries.schedules import attended_at, is_full, target
 from graft.errors import GraftError
 from graft.interfaces import Clock
-from graft.plan.deployment import LATE_MS, DeclaredSchedule, decode_schedule, scheduled_run_id
+from graft.plan.deployment import LATE_MS, DeclaredSchedule, decode_schedule, encode_schedule, scheduled_run_id
 from graft.statuses import INTERRUPTED
 
 RETRY_SECONDS: Final = 1.0  # while a proposal is in flight or the schedule's queue is full
@@ -107,7 +108,7 @@ class Scheduler:
             state.changed_schedules.remove(name)
             schedule = state.schedules.get(name)
             if self.is_firing and schedule is not None and not schedule.paused:
-                self._wake_at(name, next_start(schedule.rule, schedule.last_time))
+                self._wake_at(name, next_start(*pending_times(schedule)))
         if len(self._heap) > 2 * len(state.schedules):
             self._wakes = {name: time for name, time in self._wakes.items() if name in state.schedules}
             self._heap = sorted((time, name) for name, time in self._wakes.items())
@@ -152,8 +153,9 @@ class Scheduler:
     def _next_command(self, schedule: Schedule, now: int) -> FireSchedule | None:
         """Return the command for a schedule's oldest due time, or else arrange to look at it again."""
         state = self._engine.state
-        rule = _decode_rule(schedule.rule)
-        start = next_start(schedule.rule, schedule.last_time)
+        encoded, after = pending_times(schedule)
+        rule = _decode_rule(encoded)
+        start = next_start(encoded, after)
         if start is None or start > now:
             self._wake_at(schedule.name, start)
             return None
@@ -163,7 +165,7 @@ class Scheduler:
             self._wake_at(schedule.name, start + LATE_MS + 1 if rule.catch_up == "none" else None)
             return None
         is_patient = rule.catch_up == "none" and not is_full(state, schedule, is_backfill=False)
-        firing = next_due(rule, schedule.last_time, attended_at(state.meta, start, now) if is_patient and plan else now)
+        firing = next_due(rule, after, attended_at(state.meta, start, now) if is_patient and plan else now)
         if firing is None or (not firing.is_missed and is_full(state, schedule, is_backfill=firing.is_backfill)):
             self._retry(schedule, now)
             return None
@@ -185,6 +187,21 @@ class Scheduler:
             problem = " ".join(error.message.split())  # A history has one line for each time.
             return FireSchedule(*args, reason=f"not started: {problem}"[:MAX_REASON_LENGTH], **options)
         return FireSchedule(*args, run_id, encrypted, key, **options)
+
+
+def pending_times(schedule: Schedule) -> tuple[bytes, int]:
+    """Return the encoded rule that gives a schedule's next firing, and the time after which to look for it.
+
+    A time before an edit counts only if the timing that was then in force included it too, and it keeps that jitter.
+    """
+    after = schedule.last_time
+    for encoded, until in schedule.former_timings:
+        rule = _decode_rule(schedule.rule)
+        former = _decode_rule(encoded)
+        if (due := first_common_time(former, rule, after, until)) is not None:
+            return encode_schedule(evolve(rule, jitter_ms=former.jitter_ms)), due - 1
+        after = max(after, until)
+    return schedule.rule, after
 
 
 @lru_cache(maxsize=1024)

@@ -21,7 +21,7 @@ from attrs import evolve
 from graft.engine import suspects
 from graft.engine.commands import FireSchedule, PauseSchedule, PutSchedule, RemoveSchedules, SetSchedules, StartRun
 from graft.engine.records import Meta, Run, Schedule, ScheduleFiring, schedule_key
-from graft.engine.replay_rules import INHERITED_PAUSE_RULES, STRICT_RULES
+from graft.engine.replay_rules import DUE_TIME_RULES, INHERITED_PAUSE_RULES, STRICT_RULES
 from graft.engine.scheduler import concurrency
 from graft.engine.scheduler.admission import EXISTS
 from graft.engine.scheduler.concurrency import PROCEED, WAIT
@@ -37,12 +37,14 @@ from graft.plan.deployment import (
     DeclaredSchedule,
     check_names,
     decode_schedule,
+    encode_schedule,
     scheduled_run_id,
 )
 
 MAX_WAITING: Final = 100  # queued runs per schedule
 MAX_PAST: Final = 20  # firings remembered per schedule
 MAX_PAUSES: Final = 100  # of removed schedules, remembered per deployment
+MAX_FORMER_TIMINGS: Final = 8  # per schedule
 MAX_PERIODS: Final = 8  # of `Meta.firing_periods`
 UNKNOWN_SCHEDULE: Final = "there is no such schedule"
 CHANGED: Final = "the schedule was changed in the meantime"
@@ -88,7 +90,9 @@ def declare(s: State, command: SetSchedules) -> str | None:
         elif schedule.is_dynamic:
             continue
         _edit(s, schedule)
-        if schedule.rule != rule:
+        if schedule.rule and s.meta.rules >= DUE_TIME_RULES:
+            _retire_timing(s, schedule, declared)
+        elif schedule.rule != rule:
             schedule.last_time = max(schedule.last_time, s.meta.clock)
         schedule.plan, schedule.base, schedule.rule = command.plan, command.base, rule
         schedule.overlap = declared.overlap
@@ -118,8 +122,11 @@ def put(s: State, command: PutSchedule) -> str | None:
         s.add(schedule)
     _edit(s, schedule)
     old = decode_schedule(schedule.rule) if schedule.rule else None
-    # New params alone must not cost a time that is due, but that the leader has yet to fire.
-    if old is None or old.paused or (old.cron, old.tz, old.every_ms) != (declared.cron, declared.tz, declared.every_ms):
+    if old is None or old.paused:
+        schedule.last_time = max(schedule.last_time, s.meta.clock)
+    elif s.meta.rules >= DUE_TIME_RULES:
+        _retire_timing(s, schedule, declared)
+    elif (old.cron, old.tz, old.every_ms) != (declared.cron, declared.tz, declared.every_ms):
         schedule.last_time = max(schedule.last_time, s.meta.clock)
     schedule.rule = command.rule
     schedule.base = command.base
@@ -127,6 +134,25 @@ def put(s: State, command: PutSchedule) -> str | None:
     if schedule.paused in ("", BY_PROGRAM):
         schedule.paused = BY_PROGRAM if declared.paused else ""
     return None
+
+
+def _retire_timing(s: State, schedule: Schedule, new: DeclaredSchedule) -> None:
+    """Record the timing that `new` replaces. The leader needs it to tell which of the unhandled times were due."""
+    old = decode_schedule(schedule.rule)
+    now = s.meta.clock
+    if old.catch_up == "none" and new.catch_up != "none":
+        # The times that were missed before the edit stay missed.
+        schedule.last_time = max(schedule.last_time, now - LATE_MS - old.jitter_ms)
+    if _timing(old) == _timing(new):
+        return
+    timings = [(timing, until) for timing, until in schedule.former_timings if until > schedule.last_time]
+    if len(timings) == MAX_FORMER_TIMINGS:
+        _, schedule.last_time = timings.pop(0)
+    schedule.former_timings = (*timings, (_timing(old), now))
+
+
+def _timing(rule: DeclaredSchedule) -> bytes:
+    return encode_schedule(DeclaredSchedule("", rule.cron, rule.tz, rule.every_ms, jitter_ms=rule.jitter_ms))
 
 
 def of_flow(s: State, flow: str) -> list[Schedule]:
@@ -290,6 +316,7 @@ def fire(s: State, command: FireSchedule, start: Callable[[StartRun, Concurrency
             reason = ""
     _edit(s, schedule)
     schedule.last_time = command.scheduled_time
+    schedule.former_timings = tuple(entry for entry in schedule.former_timings if entry[1] > schedule.last_time)
     past = ScheduleFiring(command.scheduled_time, "" if reason else run_id, reason, command.missed)
     schedule.past = (*schedule.past, past)[-MAX_PAST:]
     if s.meta.rules >= STRICT_RULES:

@@ -1238,7 +1238,7 @@ class ArtifactView(_message.Message):
     def __init__(self, path: _Optional[str] = ..., name: _Optional[str] = ..., size: _Optional[int] = ..., sha256: _Optional[str] = ..., mode: _Optional[int] = ...) -> None: ...
 
 class ScheduleView(_message.Message):
-    __slots__ = ("name", "flow", "cron", "tz", "every_ms", "overlap", "catch_up", "jitter_ms", "paused", "next_at", "past", "due_at", "description", "flow_path", "is_dynamic", "app", "params", "rule", "problem")
+    __slots__ = ("name", "flow", "cron", "tz", "every_ms", "overlap", "catch_up", "jitter_ms", "paused", "next_at", "past", "due_at", "description", "flow_path", "is_dynamic", "app", "params", "rule", "problem", "tenant", "waiting_runs")
     NAME_FIELD_NUMBER: _ClassVar[int]
     FLOW_FIELD_NUMBER: _ClassVar[int]
     CRON_FIELD_NUMBER: _ClassVar[int]
@@ -1258,6 +1258,8 @@ class ScheduleView(_message.Message):
     PARAMS_FIELD_NUMBER: _ClassVar[int]
     RULE_FIELD_NUMBER: _ClassVar[int]
     PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    TENANT_FIELD_NUMBER: _ClassVar[int]
+    WAITING_RUNS_FIELD_NUMBER: _ClassVar[int]
     name: str
     flow: str
     cron: str
@@ -1277,21 +1279,33 @@ class ScheduleView(_message.Message):
     params: bytes
     rule: str
     problem: str
-    def __init__(self, name: _Optional[str] = ..., flow: _Optional[str] = ..., cron: _Optional[str] = ..., tz: _Optional[str] = ..., every_ms: _Optional[int] = ..., overlap: _Optional[str] = ..., catch_up: _Optional[str] = ..., jitter_ms: _Optional[int] = ..., paused: _Optional[str] = ..., next_at: _Optional[int] = ..., past: _Optional[_Iterable[_Union[MomentView, _Mapping]]] = ..., due_at: _Optional[int] = ..., description: _Optional[str] = ..., flow_path: _Optional[str] = ..., is_dynamic: bool = ..., app: _Optional[str] = ..., params: _Optional[bytes] = ..., rule: _Optional[str] = ..., problem: _Optional[str] = ...) -> None: ...
+    tenant: str
+    waiting_runs: int
+    def __init__(self, name: _Optional[str] = ..., flow: _Optional[str] = ..., cron: _Optional[str] = ..., tz: _Optional[str] = ..., every_ms: _Optional[int] = ..., overlap: _Optional[str] = ..., catch_up: _Optional[str] = ..., jitter_ms: _Optional[int] = ..., paused: _Optional[str] = ..., next_at: _Optional[int] = ..., past: _Optional[_Iterable[_Union[MomentView, _Mapping]]] = ..., due_at: _Optional[int] = ..., description: _Optional[str] = ..., flow_path: _Optional[str] = ..., is_dynamic: bool = ..., app: _Optional[str] = ..., params: _Optional[bytes] = ..., rule: _Optional[str] = ..., problem: _Optional[str] = ..., tenant: _Optional[str] = ..., waiting_runs: _Optional[int] = ...) -> None: ...
 
 class ScheduleQuery(_message.Message):
-    __slots__ = ("name", "search", "after", "limit", "by_urgency")
+    __slots__ = ("name", "search", "after", "limit", "by_urgency", "tenant", "state", "is_declared", "broken_by", "is_brief")
     NAME_FIELD_NUMBER: _ClassVar[int]
     SEARCH_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
     LIMIT_FIELD_NUMBER: _ClassVar[int]
     BY_URGENCY_FIELD_NUMBER: _ClassVar[int]
+    TENANT_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    IS_DECLARED_FIELD_NUMBER: _ClassVar[int]
+    BROKEN_BY_FIELD_NUMBER: _ClassVar[int]
+    IS_BRIEF_FIELD_NUMBER: _ClassVar[int]
     name: str
     search: str
     after: str
     limit: int
     by_urgency: bool
-    def __init__(self, name: _Optional[str] = ..., search: _Optional[str] = ..., after: _Optional[str] = ..., limit: _Optional[int] = ..., by_urgency: bool = ...) -> None: ...
+    tenant: str
+    state: str
+    is_declared: bool
+    broken_by: int
+    is_brief: bool
+    def __init__(self, name: _Optional[str] = ..., search: _Optional[str] = ..., after: _Optional[str] = ..., limit: _Optional[int] = ..., by_urgency: bool = ..., tenant: _Optional[str] = ..., state: _Optional[str] = ..., is_declared: bool = ..., broken_by: _Optional[int] = ..., is_brief: bool = ...) -> None: ...
 
 class MomentView(_message.Message):
     __slots__ = ("at", "run_id", "why", "missed", "missed_before")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from graft.errors import GraftError, NoQuorum, Unreachable
+from graft.errors import GraftError, NoQuorum, NotReady, Unreachable
 from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ async def wait_until_ready(
             waited = trio.current_time() - start
             try:
                 members = await client.members()
-            except (NoQuorum, Unreachable) as error:
+            except (NoQuorum, NotReady, Unreachable) as error:
                 problem = error.message
             else:
                 target_index = target_index or max((member.match for member in members), default=0)

@@ -93,7 +93,7 @@ def _numbers(version: str) -> list[int]:
 def _check_only_apps(history: RunReader, daemon: LockOwner) -> None:
     """Raise UsageError if a daemon has work outside apps. Its environment exists only in that process."""
     deployments = history.deployments()
-    flows = {schedule.flow for schedule in history.schedules(0) if not schedule.paused}
+    flows = history.scheduled_flows()
     flows |= {deployment.name for deployment in deployments if deployment.trigger_count}
     flows -= {deployment.name for deployment in deployments if deployment.app}
     work = [f"the run {run.run_id}" for run in history.live_runs(app="") if not (run.paused or run.waiting)]

@@ -8,6 +8,7 @@ from itertools import islice, takewhile
 from typing import TYPE_CHECKING
 
 from graft.errors import UsageError
+from graft.formatting import counted, join_names
 from graft.platform.wall_clock import now_ms
 from graft.utilities.suggestions import closest
 
@@ -78,9 +79,10 @@ def parse_bound(text: str, zone: str, option: str, *, whole: bool = False) -> in
 
 async def unfired_schedules_warning(service: Service, location: Location, flow: str, declared: Sequence[str]) -> str:
     """Return a warning if nothing will start the scheduled runs of a flow, or an empty string."""
+    from graft.api.deployments import ScheduleQuery
     from graft.use_cases.connections.data_directory import has_scheduler
 
-    stored = await service.schedules(flow)
+    stored = await service.schedules(flow, ScheduleQuery(is_brief=True))
     remedies = []
     if set(declared) - {schedule.name for schedule in stored}:
         remedies.append(f"add it with `graft deploy FLOW{location.flags}`")
@@ -91,13 +93,25 @@ async def unfired_schedules_warning(service: Service, location: Location, flow: 
     return f"warning: nothing will fire the schedule of {flow}: {', and '.join(remedies)}" if remedies else ""
 
 
+async def broken_schedules_warning(reader: RunReader, flow: str, version: int) -> str:
+    """Return a warning that names the dynamic schedules which activating a version would break, or ""."""
+    from graft.api.deployments import ScheduleQuery
+
+    broken = await reader.schedules(flow, ScheduleQuery(broken_by=version, is_brief=True))
+    if not broken:
+        return ""
+    names = join_names([schedule.name for schedule in broken])
+    return f"version {version} does not accept the params of {counted(len(broken), 'schedule')} ({names})"
+
+
 async def find_schedule(reader: RunReader, name: str) -> ScheduleView:
     """Return the schedule called `name`, or raise UsageError."""
     from graft.api.deployments import ScheduleQuery
 
     if name and (found := await reader.schedules("", ScheduleQuery(name=name))):
         return found[0]
-    close = closest(name, [schedule.name for schedule in await reader.schedules("", ScheduleQuery(limit=200))])
+    others = await reader.schedules("", ScheduleQuery(limit=200, is_brief=True))
+    close = closest(name, [schedule.name for schedule in others])
     hint = f"did you mean {close[0]}?" if close else "`graft schedule ls` lists them"
     raise UsageError(f"there is no schedule {name}", hint=hint)
 

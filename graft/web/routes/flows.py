@@ -19,6 +19,7 @@ from graft.service.backfill_limits import max_runs_per_key
 from graft.use_cases.explanations.deployment_changes import FlowSource, VersionChange, read_source, version_changes
 from graft.use_cases.explanations.file_diffs import FileDiff, diff_file
 from graft.use_cases.explanations.health import KnownFlow, known_flow, known_flows
+from graft.use_cases.operations.schedules import broken_schedules_warning
 from graft.web.records import Cursor, Limit, RunRow, StartedRun, paginate, run_row
 from graft.web.routing import Call, Route
 
@@ -76,11 +77,16 @@ class FlowDetail(FlowRow):
 
 @frozen
 class VersionChanges:
-    """The differences from version `against` to `version`. `against` is null if there is nothing to compare with."""
+    """The differences from version `against` to `version`. `against` is null if there is nothing to compare with.
+
+    Attributes:
+        warning: If `against` is the current version, the schedules that activating `version` would break, or "".
+    """
 
     version: int
     against: int | None
     items: tuple[VersionChange, ...]
+    warning: str = ""
 
 
 @frozen
@@ -153,7 +159,9 @@ async def get_flow_changes(reader: RunReader, name: str, version: Version = 0, a
     if not (against := against or new.predecessor):
         return VersionChanges(new.number, None, ())
     old = await reader.deployment(name, against)
-    return VersionChanges(new.number, against, tuple(await version_changes(reader, old.content, new.content)))
+    changes = tuple(await version_changes(reader, old.content, new.content))
+    warning = await broken_schedules_warning(reader, name, new.number) if against == old.summary.version else ""
+    return VersionChanges(new.number, against, changes, warning)
 
 
 async def get_file_diff(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, Literal
 
 import trio
 from attrs import Factory, asdict, evolve, frozen
@@ -35,16 +35,17 @@ Mode = Annotated[
     RerunMode,
     Meta(description="Retry the existing runs that did not succeed, or repeat every step of all finished ones."),
 ]
-Search = Annotated[str, Meta(max_length=400, description="A part of the name, in any case.")]
+Search = Annotated[str, Meta(max_length=400, description="Words to find in the name, tenant or params.")]
 Force = Annotated[bool, Meta(description="Let a rerun repeat `once` steps, and continue past cleanup.")]
 
 
 @frozen
 class ScheduleList:
-    """A page of schedules."""
+    """A page of schedules. With a `state`, `total` counts them on all pages."""
 
     items: list[ScheduleView]
     next_cursor: str | None
+    total: int | None = None
 
 
 @frozen
@@ -127,12 +128,20 @@ class BackfillResult:
 
 
 async def list_schedules(
-    reader: RunReader, flow: str = "", search: Search = "", limit: Limit = 1000, cursor: Cursor = ""
+    reader: RunReader,
+    flow: str = "",
+    search: Search = "",
+    tenant: str = "",
+    state: Literal["paused", "broken"] | None = None,
+    limit: Limit = 1000,
+    cursor: Cursor = "",
 ) -> ScheduleList:
-    """List the schedules by name."""
+    """List the schedules by name. One is broken if the current version of its flow cannot serve it."""
     after = decode_cursor(cursor, tuple[str]) or ("",)
-    schedules = await reader.schedules(flow, ScheduleQuery(search=search, after=after[0], limit=limit + 1))
-    return ScheduleList(*paginate(schedules, lambda schedule: (schedule.name,), limit, cursor))
+    query = ScheduleQuery(search=search, tenant=tenant, state=state or "")
+    schedules = await reader.schedules(flow, evolve(query, after=after[0], limit=limit + 1))
+    total = len(await reader.schedules(flow, evolve(query, is_brief=True))) if state else None
+    return ScheduleList(*paginate(schedules, lambda schedule: (schedule.name,), limit, cursor), total)
 
 
 async def get_schedule(reader: RunReader, name: str) -> ScheduleView:

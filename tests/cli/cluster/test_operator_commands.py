@@ -17,7 +17,7 @@ from graft.api.membership import ChangeResult, ClusterStatus, MemberView
 from graft.cli.render.activity import format_free_resources
 from graft.client import Client
 from graft.engine.commands import CLUSTER_VERSION
-from graft.errors import GraftError, RunConflict
+from graft.errors import GraftError, NotReady, RunConflict
 from graft.member.server.identity import DirectoryIdentity, save_identity
 from graft.member.server.recovery import RecoveryPreview
 from graft.use_cases.cluster.members import unready_reason, wait_until_ready
@@ -227,6 +227,8 @@ class Joining:
 
     async def members(self) -> list[MemberView]:
         self.calls += 1
+        if self.calls == 2:
+            raise NotReady("n1 has not joined a cluster yet")
         late = evolve(MEMBER, id="n2", match=20 if self.calls > 3 else 1)
         return [MEMBER, late] if self.calls > 1 else [MEMBER]
 

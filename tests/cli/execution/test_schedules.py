@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import shlex
 import signal
 from functools import partial
 from itertools import pairwise
@@ -13,7 +14,11 @@ from typing import Any
 
 import pytest
 
+from graft.api.dynamic_schedules import build_dynamic
+from graft.cli.options.cluster import call_service
+from graft.service.queries import schedules as schedule_queries
 from graft.storage.lock import LockOwner, read_lock_owner
+from graft.use_cases.connections.location import Location
 from tests.support.background import background_server
 from tests.support.commands import Graft
 from tests.support.terminals import graft_process
@@ -195,3 +200,44 @@ def test_scheduler_crash_neither_skips_nor_repeats_runs(graft: Graft, tmp_path: 
         until_sync(partial(is_gone, owner))
     seconds = [int(timestamp[17:19]) for timestamp in scheduled_times()]
     assert {(later - earlier) % 60 for earlier, later in pairwise(seconds)} == {1}
+
+
+def test_commands_at_scale_describe_only_the_schedules_that_they_print(
+    graft: Graft, write: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def create(service: Any) -> None:
+        await service.put_schedule(build_dynamic("report", "a", {"cron": "@yearly", "tenant": "acme"}))
+        await service.put_schedule(build_dynamic("report", "b", {"cron": "@yearly", "params": {"size": 3}}))
+
+    described = []
+    describe = schedule_queries.describe_rule
+    monkeypatch.setattr(schedule_queries, "describe_rule", lambda *args: described.append(args) or describe(*args))
+    write("flow.toml", "name = 'report'\nnodes.a.value = 1")
+    assert graft("deploy", "flow.toml").code == 0
+    write("flow.toml", "name = 'report'\nnodes.a.value = 1\nparams.size.default = 1")
+    assert graft("deploy", "flow.toml").code == 0
+    call_service(Location(data=".graft"), create)
+
+    assert graft("deploy", "flow.toml").code == 0
+    assert "2 created by programs" in graft("flows", "show", "report").out
+    assert "version 1 does not accept the params of 1 schedule (report:b)" in graft("flows", "rollback", "report").err
+    assert not described
+    assert [schedule["name"] for schedule in listed(graft, "--state", "broken")] == ["report:b"]
+    assert [schedule["name"] for schedule in listed(graft, "--tenant", "acme")] == ["report:a"]
+    assert "tenant acme" in graft("schedule", "show", "report:a").out
+    assert 'params {"size": 3}' in graft("schedule", "show", "report:b").out
+
+
+def test_removing_a_schedule_says_how_to_cancel_its_waiting_runs(graft: Graft, write: Any, tmp_path: Path) -> None:
+    write("flow.toml", "nodes.a.wait = 'approval'\nschedules = [{ cron = '@yearly', overlap = 'queue' }]\nname = 'f'")
+    with background_server(tmp_path / "server") as address:
+        at = ("--server", address)
+        assert graft("schedule", "add", "flow.toml", *at).code == 0
+        for _ in range(3):
+            assert graft("schedule", "trigger", "f", *at).code == 0
+        removed = graft("schedule", "rm", "f", *at)
+        advice = re.search(r"2 waiting runs of f will still start.*`graft (.*)`", removed.err)
+        assert advice is not None, removed.err
+        assert graft(*shlex.split(advice[1]), "--yes").code == 0
+        runs = map(json.loads, graft("runs", "--json", *at).out.splitlines())
+        assert [run["status"] == "cancelled" for run in runs] == [True, True, False]

@@ -4,7 +4,14 @@ from collections import Counter
 
 import pytest
 
-from graft.engine.commands import FireSchedule, PutSchedule, RegisterRelease, RemoveSchedules, needed_version
+from graft.calendars import starts_at
+from graft.engine.commands import (
+    FireSchedule,
+    PutSchedule,
+    RegisterRelease,
+    RemoveSchedules,
+    needed_version,
+)
 from graft.engine.driver import scheduler
 from graft.engine.driver.orders import ProposeCommand
 from graft.engine.records import ReleaseFlow
@@ -122,14 +129,47 @@ def test_changes_releases_and_failovers_neither_repeat_nor_lose_a_time(seed):
                 leader.release(f"s{step}")
             case _:
                 day = ("dict", (("const", "day"), ("const", f"20{step:02}-01-01")))
-                assert leader.put(rng.below(6), cron="", every_ms=20_000, params=day) is None
+                timing = {"every_ms": (10_000, 20_000)[rng.below(2)], "jitter_ms": rng.below(5000)}
+                assert leader.put(rng.below(6), cron="", params=day, **timing) is None
     times = range(START_MS + 20_000, leader.wall(), 20_000)
     leader.is_lost = lambda: False
-    leader.work(2000)
+    leader.work(10_000)
     assert set(leader.fired.values()) == {1}
     assert leader.fired.keys() >= {(f"report:{number}", time) for number in range(6) for time in times}
     one, other = leader.halves
     assert one.engine.state_hash() == other.engine.state_hash()
+
+
+@pytest.mark.parametrize("is_declared", [False, True])
+@pytest.mark.parametrize(
+    ("edits", "hours"),
+    [
+        (["0 6,18 * * *"], [6, 18]),
+        (["0 18 * * *"], [18]),
+        (["0 6,7,8,18 * * *"], [6, 18]),
+        (["0 5,6,7 * * *", "0 5,6,7,18 * * *"], [6, 18]),
+    ],
+)
+def test_an_edit_keeps_a_due_time_that_the_new_timing_includes_and_adds_no_past_one(is_declared, edits, hours):
+    def edit(cron, jitter_ms):
+        if not is_declared:
+            return leader.put("a", cron=cron, jitter_ms=jitter_ms, overlap="cancel_running")
+        rule = DeclaredSchedule("report:a", cron, jitter_ms=jitter_ms, overlap="cancel_running")
+        flows = (ReleaseFlow(leader.plan, (encode_schedule(rule),)),)
+        return leader.apply(RegisterRelease("shop", f"r{leader.passed}", flows, **leader.half.time.stamp())).refused
+
+    leader = Customers()
+    six = START_MS + 6 * HOUR
+    # With this jitter, the run for 06:00 starts between 09:00 and 17:00.
+    delays = (DeclaredSchedule("report:a", jitter_ms=jitter) for jitter in range(11 * HOUR, 0, -MINUTE))
+    jitter_ms = next(rule.jitter_ms for rule in delays if starts_at(rule, six) > six + 3 * HOUR)
+    assert edit("0 6 * * *", jitter_ms) is None
+    leader.work(8 * HOUR + MINUTE)
+    for cron in edits:
+        assert edit(cron, 0) is None
+        leader.work(MINUTE)
+    leader.work(12 * HOUR)
+    assert leader.fired == {("report:a", START_MS + hour * HOUR): 1 for hour in hours}
 
 
 @pytest.mark.parametrize(("catch_up", "runs"), [("none", 0), ("all", 1)])

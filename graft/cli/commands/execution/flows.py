@@ -8,7 +8,7 @@ from functools import partial
 import click
 from attrs import asdict
 
-from graft.api.deployments import MAX_VERSION_NUMBER, DeploymentView
+from graft.api.deployments import DECLARED_SCHEDULES, MAX_VERSION_NUMBER, DeploymentView
 from graft.api.json_records import schedule_record
 from graft.api.protocol import RunReader, Service
 from graft.cli.commands.inspection.schedule import describe_schedule, format_timing, json_option, warn_if_no_scheduler
@@ -34,6 +34,7 @@ from graft.use_cases.connections.location import Location
 from graft.use_cases.connections.stored_runs import query_deliveries
 from graft.use_cases.explanations.deployment_changes import read_source, replacement_warnings, version_changes
 from graft.use_cases.explanations.health import flow_failures
+from graft.use_cases.operations.schedules import broken_schedules_warning
 
 VERSION = click.IntRange(1, MAX_VERSION_NUMBER)
 SCHEDULER_HINT = "start one with `graft deploy FLOW --detach` or `graft serve`"
@@ -104,15 +105,19 @@ async def _print_source(reader: RunReader, deployment: DeploymentView, as_json: 
 
 
 async def _print_flow(reader: RunReader, deployment: DeploymentView, as_json: bool) -> None:
-    active = await reader.schedules(deployment.summary.name)
-    failed = [run.run_id for run in await flow_failures(reader, deployment.summary.name)]
+    name = deployment.summary.name
+    active = await reader.schedules(name, DECLARED_SCHEDULES)
+    listed = next((flow for flow in await reader.deployments() if flow.name == name), deployment.summary)
+    dynamic = max(0, listed.schedule_count - deployment.summary.schedule_count)
+    failed = [run.run_id for run in await flow_failures(reader, name)]
     if as_json:
-        status = {"active_schedules": list(map(schedule_record, active)), "failing_runs": failed}
+        records = list(map(schedule_record, active))
+        status = {"active_schedules": records, "dynamic_schedule_count": dynamic, "failing_runs": failed}
         out_json(deployment_record(deployment) | status)
     elif deployment.number == deployment.summary.version:
-        lines = [describe_schedule(schedule) for schedule in active if not schedule.is_dynamic]
-        if dynamic := len(active) - len(lines):
-            lines.append(f"{dynamic} created by programs; see `graft schedule ls --flow {deployment.summary.name}`")
+        lines = list(map(describe_schedule, active))
+        if dynamic:
+            lines.append(f"{dynamic} created by programs; see `graft schedule ls --flow {name}`")
         print_lines(deployment_lines(deployment, lines))
         if failed:
             print_lines([[], [("Failing", "bold")], [(f"  {join_names(failed)}", "red")]])
@@ -134,6 +139,7 @@ def rollback(name: str, version: int | None, reason: str, location: Location) ->
 
     async def activate(service: Service, current: DeploymentView) -> None:
         target = await service.deployment(name, version or current.rollback_target())
+        broken = await broken_schedules_warning(service, name, target.number)
         await service.activate_version(name, target.number, reason)
         if target.number == current.number:
             out(f"{name} is already at version {current.number}")
@@ -142,9 +148,10 @@ def rollback(name: str, version: int | None, reason: str, location: Location) ->
             print_lines(version_change_lines(await version_changes(service, current.content, target.content)))
             for text in replacement_warnings(current, target.content):
                 warn(text)
-            for schedule in await service.schedules(target.summary.name):
-                if not schedule.is_dynamic:
-                    note(f"schedule {describe_schedule(schedule)}")
+            if broken:
+                warn(f"{broken}; see `graft schedule ls --flow {name} --state broken{location.flags}`")
+            for schedule in await service.schedules(name, DECLARED_SCHEDULES):
+                note(f"schedule {describe_schedule(schedule)}")
 
     return _change(location, name, activate)
 

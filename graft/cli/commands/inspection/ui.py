@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from graft.api.deployments import ScheduleQuery
 from graft.cli.options.location import location_options
 from graft.cli.read_session import run_until_interrupted
 from graft.cli.render.terminal import flush, note, out
@@ -84,6 +85,7 @@ async def _lacks_scheduler(backend: Backend, location: Location) -> bool:
         return False
     try:
         async with backend.reading(ANONYMOUS) as reader:
-            return bool(await reader.schedules()) or any(flow.trigger_count for flow in await reader.deployments())
+            schedules = await reader.schedules("", ScheduleQuery(limit=1))
+            return bool(schedules) or any(flow.trigger_count for flow in await reader.deployments())
     except StorageError:  # the pages report it
         return False

@@ -17,6 +17,7 @@ from graft.calendars import next_start
 from graft.engine.census import Group, Topic
 from graft.engine.driver.host import Host
 from graft.engine.driver.observer import MemberObserver
+from graft.engine.driver.scheduler import pending_times
 from graft.engine.effects import Happened, HistoryEvent
 from graft.engine.records import NONE, Run
 from graft.engine.steps import GENERATION_BITS
@@ -219,7 +220,7 @@ class FlowMetrics(MemberObserver):
         due = [(state.runs[number].name, state.runs[number].started_wall) for number in oldest]
         for schedule in state.schedules.values():
             if not schedule.paused:
-                due.append((schedule.flow, next_start(schedule.rule, schedule.last_time) or now))
+                due.append((schedule.flow, next_start(*pending_times(schedule)) or now))
                 gauges[SKIPPED][self._labels(schedule.flow)] += bool(schedule.past and not schedule.past[-1].run_id)
         for flow, since in due:
             labels = self._labels(flow)

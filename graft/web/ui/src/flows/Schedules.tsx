@@ -1,7 +1,7 @@
 import { keepPreviousData, useQuery } from "@tanstack/react-query";
 import { CalendarClock, History, Pause, Play, SearchX, Trash2 } from "lucide-react";
 import { useState } from "react";
-import { Link, useNavigate } from "react-router";
+import { Link, NavigationType, useLocation, useNavigate, useNavigationType, useSearchParams } from "react-router";
 import { api, type Schemas, unwrap, useIdempotencyKey } from "../api/client";
 import { LIVE } from "../api/queries";
 import {
@@ -24,11 +24,12 @@ import { formatDuration, formatTime, humanize } from "../lib/format";
 import { displayReason } from "../lib/reasons";
 import { useDebounced, useQueryParam } from "../lib/search";
 import { runUrl } from "../lib/urls";
-import { Pager, SearchInput, usePaging } from "../run/paging";
+import { Pager, SearchInput } from "../run/paging";
 import { BackfillDialog } from "./BackfillDialog";
 import type { Flow } from "./queries";
 
 const PAGE_SIZE = 10;
+const STATES = ["paused", "broken"] as const;
 
 type Schedule = Schemas["ScheduleView"];
 
@@ -127,7 +128,7 @@ function RunNowDialog({ name, onClose }: { name: string; onClose: () => void }) 
   );
 }
 
-function DeleteButton({ name }: { name: string }) {
+function DeleteButton({ schedule: { name, waiting_runs: waiting } }: { schedule: Schedule }) {
   const remove = () => unwrap(api.DELETE("/api/v1/schedules/{name}", { params: { path: { name } } }));
   return (
     <DialogButton
@@ -144,6 +145,15 @@ function DeleteButton({ name }: { name: string }) {
           onClose={onClose}
         >
           <p>Its runs continue, and a program can create it again.</p>
+          {!!waiting && (
+            <Notice tone="warning">
+              {waiting === 1 ? "1 waiting run" : `${waiting} waiting runs`} will still start, unless you{" "}
+              <Link to={`/runs?${new URLSearchParams({ where: `schedule == '${name}' and queued` })}`}>
+                cancel them
+              </Link>
+              .
+            </Notice>
+          )}
         </ActionDialog>
       )}
     />
@@ -168,7 +178,7 @@ function ScheduleCard({ schedule }: { schedule: Schedule }) {
       <DialogButton small icon={Play} dialog={(onClose) => <RunNowDialog name={name} onClose={onClose} />}>
         Run now
       </DialogButton>
-      {schedule.is_dynamic && <DeleteButton name={name} />}
+      {schedule.is_dynamic && <DeleteButton schedule={schedule} />}
     </>
   );
   return (
@@ -190,6 +200,7 @@ function ScheduleCard({ schedule }: { schedule: Schedule }) {
               </>
             ),
             Source: schedule.is_dynamic && "Created by a program",
+            Tenant: schedule.tenant,
             "Params of the next run": Object.keys(schedule.params).length > 0 && (
               <code>{JSON.stringify(schedule.params)}</code>
             ),
@@ -206,13 +217,37 @@ function ScheduleCard({ schedule }: { schedule: Schedule }) {
   );
 }
 
+/** Keep the cursors that lead to the current page in the URL. Setting a filter removes them. */
+function useUrlPaging() {
+  const [params, setParams] = useSearchParams();
+  const cursors = params.getAll("cursor");
+  function setCursors(next: string[]) {
+    setParams([
+      ...[...params].filter(([key]) => key !== "cursor"),
+      ...next.map((cursor): [string, string] => ["cursor", cursor]),
+    ]);
+    scrollTo(0, 0);
+  }
+  return { cursors, cursor: cursors.at(-1), setCursors };
+}
+
 /** A program may create thousands of schedules, so they are read a page at a time. */
 function SchedulePages({ flow, isSearchable }: { flow: string; isSearchable: boolean }) {
-  const [initial, saveSearch] = useQueryParam("search", { replace: true });
-  const [text, setText] = useState(initial);
+  const [saved, saveSearch] = useQueryParam("search", { replace: true });
+  const [text, setText] = useState(saved);
+  // A link or the Back button may change the search while this page is open. Typing only replaces the location.
+  const { key } = useLocation();
+  const isReplaced = useNavigationType() === NavigationType.Replace;
+  const [seenKey, setSeenKey] = useState(key);
+  if (key !== seenKey) {
+    setSeenKey(key);
+    if (!isReplaced) setText(saved);
+  }
   const search = useDebounced(text);
-  const paging = usePaging(search);
-  const request = { flow, search, cursor: paging.cursor, limit: PAGE_SIZE };
+  const [stateParam, setState] = useQueryParam("state");
+  const state = STATES.find((known) => known === stateParam);
+  const paging = useUrlPaging();
+  const request = { flow, search, state, cursor: paging.cursor, limit: PAGE_SIZE };
   const query = useQuery({
     ...LIVE,
     queryKey: ["schedules", request],
@@ -225,9 +260,17 @@ function SchedulePages({ flow, isSearchable }: { flow: string; isSearchable: boo
   }
   return (
     <>
-      {(isSearchable || text) && (
+      {(isSearchable || text || state) && (
         <div className="row">
           <SearchInput label="Search schedules" value={text} onChange={onSearch} />
+          <select aria-label="State" value={state ?? ""} onChange={(event) => setState(event.target.value)}>
+            <option value="">All states</option>
+            <option value="paused">Paused</option>
+            <option value="broken">Cannot start</option>
+          </select>
+          {state && !query.isPlaceholderData && query.data && (
+            <span className="muted small">{query.data.total} found</span>
+          )}
         </div>
       )}
       <Async query={query}>

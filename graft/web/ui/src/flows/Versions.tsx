@@ -3,7 +3,7 @@ import { Undo2 } from "lucide-react";
 import { useState } from "react";
 import { Link } from "react-router";
 import { api, type Schemas, unwrap } from "../api/client";
-import { ActionDialog, Async, Badge, Button, Card, DialogButton, Field, Table, Time } from "../components";
+import { ActionDialog, Async, Badge, Button, Card, DialogButton, Field, Notice, Table, Time } from "../components";
 import { humanize } from "../lib/format";
 import { useQueryParam } from "../lib/search";
 import { flowUrl } from "../lib/urls";
@@ -73,17 +73,22 @@ function Changes({ name, version, against }: Comparison) {
   });
   return (
     <Async query={query}>
-      {({ items, against }) => {
+      {({ items, against, warning }) => {
         if (!against) return <p className="muted">There is no earlier version to compare with.</p>;
         if (!items.length) return <p className="muted">No differences from v{against}.</p>;
         const open = items.filter(({ subject }) => subject === "file").slice(0, OPEN_DIFFS);
-        return items.map((change, index) => (
-          <Change
-            key={`${version} ${against} ${index}`}
-            {...{ name, version, against, change }}
-            startsOpen={open.includes(change)}
-          />
-        ));
+        return (
+          <>
+            {warning && <Notice tone="warning">This would stop schedules: {warning}.</Notice>}
+            {items.map((change, index) => (
+              <Change
+                key={`${version} ${against} ${index}`}
+                {...{ name, version, against, change }}
+                startsOpen={open.includes(change)}
+              />
+            ))}
+          </>
+        );
       }}
     </Async>
   );

@@ -6,7 +6,7 @@ import { appUrl, flowUrl, runUrl, scheduleUrl, stepUrl } from "../lib/urls";
 export function subjectOf(item: Schemas["InboxItem"]) {
   if (item.kind === "upgrade") return { name: item.path, url: "/cluster" };
   if (["blocked_slots", "refused_rows"].includes(item.kind)) return { name: item.path, url: appUrl(item.name) };
-  if (item.kind === "invalid_schedule") return { name: item.path, url: scheduleUrl(item.name) };
+  if (item.kind === "invalid_schedule") return { name: item.path, url: `${scheduleUrl(item.name)}?state=broken` };
   if (item.kind === "schedule") return { name: item.path, url: scheduleUrl(item.name, item.path) };
   if (!item.run_id) return { name: item.path, url: `${flowUrl(item.name)}/${item.kind}s` };
   if (!item.path) return { name: item.run_id, url: runUrl(item.run_id) };

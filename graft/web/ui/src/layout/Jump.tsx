@@ -1,11 +1,13 @@
-import { Boxes, Search, Workflow } from "lucide-react";
+import { useQuery } from "@tanstack/react-query";
+import { Boxes, CalendarClock, Search, Workflow } from "lucide-react";
 import { type KeyboardEvent as ReactKeyboardEvent, type ReactNode, useEffect, useState } from "react";
 import { useNavigate } from "react-router";
+import { api, unwrap } from "../api/client";
 import { useApps, useHasApps } from "../apps/queries";
 import { Button, Dialog, shownStatus, StatusIcon } from "../components";
 import { useFlows } from "../flows/queries";
 import { useDebounced } from "../lib/search";
-import { appUrl, flowUrl, runUrl } from "../lib/urls";
+import { appUrl, flowUrl, runUrl, scheduleUrl } from "../lib/urls";
 import { Params } from "../runs/cells";
 import { useRuns } from "../runs/queries";
 
@@ -33,6 +35,12 @@ function useDestinations(text: string): Destination[] {
     ...byPrefix.filter((run) => run.run_id.startsWith(text)),
     ...((isCurrent && search.data?.items) || []),
   ];
+  const request = { search: settled.slice(0, 400), limit: MAX_MATCHES };
+  const schedules = useQuery({
+    enabled: !!settled,
+    queryKey: ["schedules", request],
+    queryFn: () => unwrap(api.GET("/api/v1/schedules", { params: { query: request } })),
+  });
   const runs = [...new Map(found.map((run) => [run.run_id, run])).values()];
   return [
     ...flows
@@ -49,6 +57,12 @@ function useDestinations(text: string): Destination[] {
       label: run.run_id,
       note: run.alias ? `@${run.alias} · ${run.name}` : run.name,
       details: <Params params={run.params} />,
+    })),
+    ...((settled === text && schedules.data?.items) || []).map(({ flow, name, tenant }) => ({
+      to: scheduleUrl(flow, name),
+      icon: <CalendarClock />,
+      label: name,
+      note: tenant ? `Schedule · ${tenant}` : "Schedule",
     })),
     { to: `/runs?${new URLSearchParams({ search: text })}`, icon: <Search />, label: "Search all runs", note: text },
   ];
@@ -110,7 +124,7 @@ function JumpDialog({ onClose }: { onClose: () => void }) {
   );
 }
 
-/** The quick switcher for flows, apps and runs. */
+/** The quick switcher for flows, apps, runs and schedules. */
 export function Jump() {
   const [open, setOpen] = useState(false);
   useEffect(() => {
