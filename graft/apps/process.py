@@ -51,7 +51,7 @@ from graft.worker.kinds.functions import (
 from graft.worker.kinds.handlers import HANDLERS, Handler
 from graft.worker.python.asyncio_loop import shared_loop
 from graft.worker.python.closures import plain_closure_function
-from graft.worker.python.connection_guards import guard_connections
+from graft.worker.python.connection_guards import guard_connections, guard_sends
 from graft.worker.python.current_step import PythonStep, current, run_of
 from graft.worker.python.exceptions import classify_exception
 from graft.worker.python.invocation import AroundStep, Invocation, Wrappers
@@ -75,7 +75,7 @@ class WorkerSpec:
     loop: asyncio.AbstractEventLoop | trio.lowlevel.TrioToken | None = None  # None starts a background asyncio loop
     around_step: Sequence[AroundStep] = ()  # the outermost first
     max_steps: int = 64  # concurrent steps, apart from the functions of flows
-    is_guarded: bool = False  # refuse I/O in the functions of flows, and observe open connections with lasting patches
+    is_guarded: bool = False  # I/O in the function of a flow fails it, and SQLite is observed with a lasting patch
     test_directory: str = ""  # the store of its runs, under `app.testing()`
 
 
@@ -148,6 +148,7 @@ class BorrowedProcess:
     def adopt_flow(self, step: PythonStep, execution: Execution) -> None:
         step.app_worker = self._spec
         execution.loop.is_guarded = self._spec.is_guarded
+        guard_sends()
 
     def cache_key_parts(self, node: Node) -> KeyParts:
         """Tie a result to this release, unless the key has a constant, which is the user's own version."""

@@ -18,6 +18,8 @@ A task from `asyncio.create_task` is outside its creator's scopes. Their cancell
 
 It holds every other call of `Task.cancel` from outside it too, such as that of `asyncio.timeout` or of a task group
 whose child has failed. A request comes from inside if its code was started there, which `entered_scopes` tells.
+A task that cancels itself, as with `TaskGroup.cancel`, keeps running until it blocks. A shield that it enters meanwhile
+takes that cancellation back from asyncio, and holds it.
 """
 
 from __future__ import annotations
@@ -108,6 +110,9 @@ class CancelRequest:
     # The scopes from inside which it was made. Their shields do not hold it.
     inside: tuple[CancelStatus, ...]
 
+    # It was made before the shield that holds it was entered.
+    predates_shield: bool = False
+
 
 class Interruption(NamedTuple):
     """A call of `Task.cancel` that has interrupted a step."""
@@ -152,6 +157,13 @@ class TaskCancellation:
 
     # The requests that a shield holds.
     held_requests: list[CancelRequest] = Factory(list)
+
+    def withdraw_inherited(self) -> bool:
+        """Forget a request that was held on entering a shield, and return whether there was one.
+
+        A failed task group repeats its task's cancellation, so this one may stand for that of a block around the group.
+        """
+        return any(request.predates_shield and self.withdraw(request.requester) for request in self.held_requests)
 
     def withdraw(self, requester: object) -> bool:
         """Forget a held request, and return whether there was one."""

@@ -20,14 +20,14 @@ from msgspec.structs import replace
 from graft.async_flows import interpreter, reports
 from graft.async_flows.current import running
 from graft.async_flows.events import EventDecoder
-from graft.async_flows.flow_run import FlowRun
+from graft.async_flows.flow_run import Ending, FlowRun
 from graft.async_flows.guards import guarding
 from graft.async_flows.loop import IN_A_TASK
 from graft.async_flows.parking import ParkingObserver
 from graft.async_flows.pending import LoopTimer
 from graft.async_flows.rehearsal import RehearsalStopped
 from graft.async_flows.replay.check import ReplayCheck
-from graft.async_flows.replay.divergence import Diverged, InvalidOptions
+from graft.async_flows.replay.divergence import Diverged, InvalidOptions, SendStopped
 from graft.async_flows.reports import Report
 from graft.async_flows.services import Services
 from graft.async_flows.specs import Closure
@@ -57,6 +57,9 @@ class Execution:
 
         # The `JournalPage.prediction` of the last page that it has read, which the next page must confirm.
         self._prediction = 0
+
+        # It has read a `stop` entry, even if the function had ended by then.
+        self._is_cancelled = False
 
         self._is_live_check = page.is_rehearsal
 
@@ -157,6 +160,7 @@ class Execution:
             self._check.match_deferred_calls()
 
     def _read(self, entry: PageEntry) -> None:
+        self._is_cancelled |= entry.kind == "stop"
         if entry.kind == "call":
             self._check.match_call(entry)
         elif entry.kind == "cancel":
@@ -240,7 +244,11 @@ class Execution:
                 return reports.suspend(header, loop, self._run, self._events.conversions, limit)
             except GraftError as error:
                 loop.fatal_error = error
-        if isinstance(loop.fatal_error, InvalidOptions):
+        if isinstance(loop.fatal_error, SendStopped) and self._is_cancelled:
+            # The engine parks no flow that is being cancelled. It would fail it, and with it the flow that awaits it.
+            loop.services.warn(f"{loop.fatal_error.message}; the rest of its cleanup was skipped; {IN_A_TASK}")
+            return reports.finish(header, loop, Ending("cancelled"))
+        if isinstance(loop.fatal_error, (InvalidOptions, SendStopped)):
             raise loop.fatal_error
         # Only the warnings of the last activation appear in the run's summary, so this one is repeated.
         if failure := self._run.describe_failed_task():

@@ -5,6 +5,7 @@ event are observed by `graft.worker.python.connection_guards`. Reading files and
 the simulator. What an effect leads to is decided by the first of these rules that applies:
 
 * It is ignored if an import, a log handler, the garbage collector or Graft itself has caused it.
+* In an app, a send on a TCP connection is stopped, and parks the run. Failing it would undo its finished steps.
 * While the coroutine is being unloaded, it is refused, because the run is only waiting. The exception is a coroutine
   that has had an effect before: its `finally` block may release a lock that its replay acquires again.
 * It fails a flow that `is_guarded`, if it is in `_FORBIDDEN`.
@@ -177,10 +178,15 @@ def prevent_effect(action: str) -> NoReturn:
     raise asyncio.CancelledError
 
 
-def report_connection_use(action: str) -> None:
+def report_connection_use(action: str, *, is_send: bool = False) -> None:
     """Handle an effect through a connection. The caller has checked `guards_connections`."""
     loop = _thread.loop
     assert loop is not None
+    if is_send and not loop.is_guarded and loop.stops_sends():
+        if not loop.is_draining:
+            loop.park_for_send()
+        # An `except Exception` would report it, or try again for ever.
+        raise asyncio.CancelledError
     is_forbidden = loop.is_guarded and loop.history_version > 0
     if loop.rehearsal is not None and not is_forbidden:
         prevent_effect(action)

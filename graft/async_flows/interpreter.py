@@ -14,7 +14,7 @@ import sys
 import warnings
 from collections import OrderedDict
 from collections.abc import Callable, Collection
-from functools import cache, lru_cache
+from functools import cache, lru_cache, wraps
 from types import CodeType, CoroutineType, FrameType
 from typing import Any, Final
 
@@ -39,6 +39,23 @@ def awaited_future(task: asyncio.Task[Any]) -> asyncio.Future[Any] | None:
     """Return the future on which a task is blocked. A cancel scope cancels that instead of the task."""
     future: asyncio.Future[Any] | None = task._fut_waiter  # type: ignore[attr-defined]
     return future
+
+
+def has_undelivered_cancellation(task: asyncio.Task[Any]) -> bool:
+    """Return whether a task was cancelled while it was running, so that its next `await` raises."""
+    return bool(task._must_cancel)  # type: ignore[attr-defined]
+
+
+def watch_entering(block_class: Any, callback: Callable[[object], None]) -> None:
+    """Pass each timeout or task group to `callback` as it is entered. Neither calls its loop then."""
+    enter = block_class.__aenter__
+
+    @wraps(enter)
+    def watched(block: object) -> object:
+        callback(block)
+        return enter(block)
+
+    block_class.__aenter__ = watched
 
 
 # Recognizing the callbacks and the cancellations of libraries.

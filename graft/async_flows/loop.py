@@ -20,11 +20,13 @@ from collections.abc import AsyncGenerator, Callable, Coroutine, Generator, Iter
 from concurrent.futures import Executor
 from contextlib import contextmanager, suppress
 from contextvars import Context
-from functools import partial
+from functools import cache, partial
 from itertools import count
 from types import AsyncGeneratorType, CoroutineType, FrameType
-from typing import TYPE_CHECKING, Any, Final, NoReturn, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, Self, TypeVar, cast
 from weakref import WeakKeyDictionary
+
+from attrs import evolve
 
 from graft.async_flows import interpreter
 from graft.async_flows.cancellation import CancelRequest, CancelStatus, Interruption, TaskCancellation, entered_scopes
@@ -76,6 +78,14 @@ class StepWaiter(Future[T]):
         return True
 
 
+class _Undelivered(NamedTuple):
+    """A cancellation that has reached the running task."""
+
+    # The task that was cancelled, and those through which it awaits the running one. Each has counted the cancellation.
+    path: tuple[Task, ...]
+    source: CancelStatus | CancelRequest
+
+
 class Task(asyncio.Task[Any]):
     """A branch of the flow."""
 
@@ -98,6 +108,12 @@ class Task(asyncio.Task[Any]):
         self.cancellation = TaskCancellation()
         if self.parent is not None:
             self.cancellation.inherit_shields(self.parent.cancellation)
+
+        # Its own code has caused these. They are valid while it `has_undelivered_cancellation`.
+        self._undelivered: tuple[_Undelivered, ...] = ()
+
+        # The part of `cancelling()` that asyncio has forgotten in `hold_undelivered`.
+        self._forgotten_requests = 0
 
         # Something has awaited it, cancelled it, added a callback or read its result. A task that is still unobserved
         # when the function returns was forgotten, which fails the flow.
@@ -156,13 +172,53 @@ class Task(asyncio.Task[Any]):
         self.is_observed = True
         loop.cancellations += 1
         scope = msg if isinstance(msg, CancelStatus) else loop.relayed
-        if interpreter.is_in_task_group(sys._getframe(1)) and (owner := loop.current_task()) is not None:
+        caller = sys._getframe(1)
+        if interpreter.is_in_task_group(caller) and (owner := loop.current_task()) is not None:
             scope = owner.cancellation.handled_scope()
         if scope is not None and loop.hold(self.shields(), partial(self._cancel_when_blocked, scope)):
             return True
-        if scope is None and self._hold_foreign(msg, sys._getframe(1)):
+        if scope is None and self._hold_foreign(msg, caller):
             return True
+        if self._path()[-1] is loop.current_task() and not interpreter.is_in_anyio_delivery(caller):
+            return self._interrupt_running(msg, scope or self._request_from(caller, msg))
         return self._interrupt(msg, scope)
+
+    def _path(self) -> tuple[Task, ...]:
+        """Return this task, the one that it awaits, and so on. A cancellation passes through all of them."""
+        waiter = self.waiter
+        return (self, *waiter._path()) if isinstance(waiter, Task) else (self,)
+
+    def _interrupt_running(self, msg: object, source: CancelStatus | CancelRequest) -> bool:
+        """Cancel the running task or one that awaits it, in a way that `hold_undelivered` can take back."""
+        path = self._path()
+        running = path[-1]
+        earlier = running._undelivered if interpreter.has_undelivered_cancellation(running) else ()
+        is_cancelled = self._interrupt(msg, source if isinstance(source, CancelStatus) else None)
+        # This replaces what the later tasks on the path have just recorded.
+        running._undelivered = (*earlier, _Undelivered(path, source))
+        return is_cancelled
+
+    def hold_undelivered(self) -> None:
+        """Let the shield that the running task has just entered hold the cancellations that it has not received yet."""
+        loop = self._flow_loop
+        undelivered = self._undelivered if interpreter.has_undelivered_cancellation(self) else ()
+        if not (undelivered and self.cancellation.shields() and loop.follows_version_4()):
+            return
+        # asyncio drops an undelivered cancellation only once its count of requests is zero.
+        self._forgotten_requests = self.cancelling()
+        while super().uncancel():
+            pass
+        for path, _ in undelivered:
+            for task in path:
+                task._count_down()
+        for (task, *_), source in undelivered:
+            if isinstance(source, CancelStatus):
+                task.cancel(source)
+                continue
+            # The scope may have become a shield only now, which changes where a block counts as being.
+            inside = loop.scopes_around(source.requester) if isinstance(source.requester, _BLOCKS) else source.inside
+            if not task._hold_request(evolve(source, inside=inside, predates_shield=True)):
+                task._interrupt_running(source.message, source)
 
     def _interrupt(self, msg: object, scope: CancelStatus | None) -> bool:
         loop = self._flow_loop
@@ -185,17 +241,18 @@ class Task(asyncio.Task[Any]):
 
     def _shields_on_path(self) -> tuple[CancelStatus, ...]:
         """Return its shields and those of the task that it awaits, which would swallow a cancellation that it holds."""
-        waiter = self.waiter
-        return self.cancellation.shields() + (waiter._shields_on_path() if isinstance(waiter, Task) else ())
+        return tuple(shield for task in self._path() for shield in task.cancellation.shields())
 
     def _hold_foreign(self, message: object, caller: FrameType) -> bool:
         """Return whether a shield holds a cancellation by asyncio, by anyio or by the flow's own code."""
-        loop = self._flow_loop
         # anyio has its own record of a shield (`CancelScope._anyio_scope`).
         if self.done() or not self._shields_on_path() or interpreter.is_in_anyio_delivery(caller):
             return False
+        return self._hold_request(self._request_from(caller, message))
+
+    def _request_from(self, caller: FrameType, message: object) -> CancelRequest:
         requester = interpreter.requester_of(caller)
-        return self._hold_request(CancelRequest(message, requester, loop.scopes_around(requester)))
+        return CancelRequest(message, requester, self._flow_loop.scopes_around(requester))
 
     def _hold_request(self, request: CancelRequest) -> bool:
         shield = next((scope for scope in self._shields_on_path() if scope not in request.inside), None)
@@ -222,11 +279,23 @@ class Task(asyncio.Task[Any]):
             if not self._hold_request(request):
                 self._interrupt(request.message, None)
 
+    def cancelling(self) -> int:
+        return super().cancelling() + self._forgotten_requests
+
+    def _count_down(self) -> int:
+        if self._forgotten_requests:
+            self._forgotten_requests -= 1
+        else:
+            super().uncancel()
+        return self.cancelling()
+
     def uncancel(self) -> int:
         if self.cancellation.held_requests and self.cancellation.withdraw(interpreter.requester_of(sys._getframe(1))):
             # It has raised nothing, so its block must let any CancelledError pass.
             return self.cancelling() + 1
-        remaining = super().uncancel()
+        if not self.cancelling() and self.cancellation.withdraw_inherited():
+            return 1
+        remaining = self._count_down()
         interruption = self.cancellation.interruption
         if interruption is not None and remaining < interruption.depth:
             self.cancellation.interruption = None
@@ -299,7 +368,9 @@ class FlowLoop(_AbstractLoop):
         # The async generators that have started, and that may not have finished.
         self.generators: list[AsyncGeneratorType[Any, Any]] = []
 
-        # The `entered_scopes` of asyncio's timeouts and task groups.
+        # The `entered_scopes` of asyncio's timeouts and task groups, on entry and at their first callback.
+        _watch_blocks()
+        self.entry_scopes = WeakKeyDictionary[object, tuple[CancelStatus, ...]]()
         self._block_scopes = WeakKeyDictionary[object, tuple[CancelStatus, ...]]()
 
         self._seed = seed
@@ -345,6 +416,18 @@ class FlowLoop(_AbstractLoop):
 
     def follows_version_3(self) -> bool:
         """Return whether the rules of version 3 apply to this history. Call it only where they differ."""
+        raise NotImplementedError
+
+    def follows_version_4(self) -> bool:
+        """Return whether the rules of version 4 apply to this history. Call it only where they differ."""
+        raise NotImplementedError
+
+    def stops_sends(self) -> bool:
+        """Return whether an app's function may not send on a connection in this history. Call it only if it tries."""
+        raise NotImplementedError
+
+    def park_for_send(self) -> None:
+        """Park the flow because of the running line of user code, whatever it does afterwards."""
         raise NotImplementedError
 
     # Running
@@ -512,7 +595,7 @@ class FlowLoop(_AbstractLoop):
     def locate_block(self, callback: object) -> None:
         """Note the scopes around a timeout or a task group when it first registers a callback.
 
-        A loop cannot see such a block being entered. Its later deadlines and tasks may come from inside a shield.
+        Before version 4, these count as its scopes, although that callback may come from inside a later shield.
         """
         block = getattr(callback, "__self__", None)
         if isinstance(block, _BLOCKS):
@@ -520,9 +603,12 @@ class FlowLoop(_AbstractLoop):
 
     def scopes_around(self, requester: object) -> tuple[CancelStatus, ...]:
         """Return the scopes from inside which an object is cancelling a task."""
-        if isinstance(requester, _BLOCKS) and requester in self._block_scopes:
-            return self._block_scopes[requester]
-        return entered_scopes.get()
+        if not isinstance(requester, _BLOCKS):
+            return entered_scopes.get()
+        assumed = self._block_scopes.get(requester, entered_scopes.get())
+        actual = self.entry_scopes.get(requester, assumed)
+        differs = any(scope.can_hold for scope in set(assumed) ^ set(actual))
+        return actual if differs and self.follows_version_4() else assumed
 
     @contextmanager
     def relaying(self, scope: CancelStatus | None) -> Iterator[None]:
@@ -592,6 +678,18 @@ class FlowLoop(_AbstractLoop):
         future: Future[T] = Future(self)
         future.set_result(func(*args))
         return future
+
+
+@cache
+def _watch_blocks() -> None:
+    for block_class in _BLOCKS:
+        interpreter.watch_entering(block_class, _note_entry)
+
+
+def _note_entry(block: object) -> None:
+    loop: object = interpreter.get_running_loop()
+    if isinstance(loop, FlowLoop):
+        loop.entry_scopes[block] = entered_scopes.get()
 
 
 # The methods of a loop that a flow cannot use, by the prefixes of their names. New versions of Python add methods.

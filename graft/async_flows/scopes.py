@@ -87,6 +87,8 @@ class CancelScope:
         self._status.shield = shield
         self._update_anyio_shield()
         self._repeat_held_cancellations()
+        if shield and self._loop is not None and (task := self._loop.current_task()) is not None:
+            task.hold_undelivered()
         self._deliver_to_tasks()
 
     def _update_anyio_shield(self) -> None:
@@ -154,7 +156,6 @@ class CancelScope:
         cancellation = task.cancellation
         status = self._status
         self._loop = loop
-        self._cancelling_on_entry = task.cancelling()
         status.number = loop.next_hash()
         status.entered_during = cancellation.handled()
         is_being_cancelled = cancellation.cancelled_scope() is not None or cancellation.interruption is not None
@@ -171,6 +172,8 @@ class CancelScope:
             self._update_anyio_shield()
         cancellation.scope = status
         entered_scopes.set((*(scope for scope in entered_scopes.get() if scope.task_numbers), status))
+        task.hold_undelivered()
+        self._cancelling_on_entry = task.cancelling()
         self.reschedule(self._seconds)
         self._deliver_to_tasks()
         return self

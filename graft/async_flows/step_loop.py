@@ -29,6 +29,7 @@ from graft.async_flows.pending import CallOutcome, LoopTimer, PendingCall, Sleep
 from graft.async_flows.reactions import Reactions
 from graft.async_flows.replay import divergence
 from graft.async_flows.replay.call_table import CallTable
+from graft.async_flows.replay.divergence import SendStopped
 from graft.async_flows.replay.patches import Patches
 from graft.async_flows.services import Services
 from graft.async_flows.unawaited import UnawaitedSteps
@@ -37,7 +38,7 @@ from graft.async_flows.values.converted_names import ConvertedNames
 from graft.async_flows.values.received import ReceivedValues
 from graft.errors import UsageError
 from graft.formatting import truncate
-from graft.plan.calls import MAX_CALLS, MAX_TEXT, WARNING_CALLS, Call, JournalPage
+from graft.plan.calls import MAX_CALLS, MAX_TEXT, VERSION_PATCHES, WARNING_CALLS, Call, JournalPage
 from graft.plan.quantities import MAX_DURATION_MS
 from graft.plan.tags import displayed
 from graft.usercode.by_value.files import without_digests
@@ -174,6 +175,16 @@ class StepLoop(FlowLoop):
             return False
         return not self.services.release or self.patches.follows_version_3(self.position)
 
+    def follows_version_4(self) -> bool:
+        if self.history_version < 4 or self.is_draining:
+            return False
+        return not self.services.release or self.patches.follows_version_4(self.position)
+
+    def stops_sends(self) -> bool:
+        if self.is_draining:
+            return self.history_version >= 4 and not self.patches.has_declined(VERSION_PATCHES[4])
+        return self.follows_version_4()
+
     # Errors
 
     def fail(self, error: BaseException) -> None:
@@ -185,6 +196,10 @@ class StepLoop(FlowLoop):
         error = FlowError(f"{self.user_line()}: {problem}", hint=hint)
         self.fail(error)
         raise error
+
+    def park_for_send(self) -> None:
+        problem = "an async flow cannot use the network, because each replay would repeat the request"
+        self.fail(SendStopped(f"{self.user_line()}: {problem}", hint=IN_A_TASK))
 
     def warn_of_effect(self, action: str) -> None:
         line = self.user_line()

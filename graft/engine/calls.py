@@ -66,6 +66,7 @@ from graft.engine.replay_rules import (
     HISTORY_VERSION_RULES,
     LAST_CANCEL_RULES,
     LATE_CALL_RULES,
+    OWN_CANCEL_RULES,
     PARKED_CALLEE_RULES,
     PARKING_RULES,
     RENAMED_REPEAT_RULES,
@@ -155,6 +156,8 @@ def start_entry(s: State) -> Entry:
         return Entry("start", 1, s.meta.clock)
     if s.meta.rules < STRICT_RULES:
         return Entry("start", 2, s.meta.clock)
+    if s.meta.rules < OWN_CANCEL_RULES:
+        return Entry("start", 3, s.meta.clock)
     return Entry("start", HISTORY_VERSION, s.meta.clock)
 
 

@@ -1,7 +1,10 @@
-"""A worker that runs a history of version 3 like one of version 2, beside workers that do not."""
+"""A worker that runs a history by the rules of an earlier version, beside workers that do not."""
 
+import asyncio
 from contextlib import contextmanager
 from dataclasses import dataclass
+
+import pytest
 
 import graft
 from graft.async_flows.step_loop import StepLoop
@@ -26,9 +29,9 @@ async def label() -> int:
 
 
 @contextmanager
-def older_graft(monkeypatch):
+def older_graft(monkeypatch, version=0):
     with monkeypatch.context() as patch:
-        patch.setattr("graft.apps.attachment.HISTORY_VERSION", 0)
+        patch.setattr("graft.apps.attachment.HISTORY_VERSION", version)
         patch.setattr(StepLoop, "follows_version_3", lambda loop: False)
         yield
 
@@ -52,12 +55,24 @@ async def test_a_history_that_an_older_worker_began_keeps_the_older_rules(tmp_pa
         assert await result_of(client, run) == 7
 
 
-async def test_a_history_that_follows_the_new_rules_waits_for_a_new_worker(tmp_path, monkeypatch, caplog):
-    app = shop("v1", label)
+async def holds_its_own_cancellation() -> int:
+    asyncio.current_task().cancel()
+    with graft.CancelScope(shield=True):
+        number = await graft.step("label", lambda: 7)
+        waiting.append(number)
+        await graft.signal("go")
+        return number
+
+
+@pytest.mark.parametrize(("function", "version"), [(label, 0), (holds_its_own_cancellation, 3)])
+async def test_a_history_that_follows_the_new_rules_waits_for_a_new_worker(
+    tmp_path, monkeypatch, caplog, function, version
+):
+    app = shop("v1", function)
     async with open_shop(tmp_path) as (client, _, work):
         run = await start_and_leave(client, work, app)
         waiting.clear()
-        with older_graft(monkeypatch):
+        with older_graft(monkeypatch, version):
             await work(app)
             await client.signal(run, "go")
             await until(lambda: "too old to replay" in caplog.text)

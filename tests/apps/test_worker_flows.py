@@ -246,6 +246,6 @@ def test_a_cache_with_an_explicit_key_reuses_results():
 @pytest.mark.unforked
 def test_the_process_is_left_as_it_was(project):
     finished = project.python(Path(__file__).with_name("untouched_process.py").read_text())
-    # These two observe the effects of a flow's function.
-    watchers = ["audit hooks", "gc callbacks"]
+    # These observe the effects of a flow's function.
+    watchers = ["SSLSocket.send", "SSLSocket.write", "audit hooks", "gc callbacks", "import hooks", "socket.sendfile"]
     assert finished.stdout == f"changed before an async flow: []\nprinted by a task\nchanged: {watchers}\n"

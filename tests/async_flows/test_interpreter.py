@@ -70,6 +70,19 @@ def test_a_task_shows_the_future_that_it_awaits(loop):
     loop.run_until_complete(main())
 
 
+def test_a_running_task_has_an_undelivered_cancellation_until_its_count_is_zero(loop):
+    async def main():
+        task = asyncio.current_task()
+        task.cancel()
+        task.cancel()
+        task.uncancel()
+        assert interpreter.has_undelivered_cancellation(task)
+        task.uncancel()
+        assert not interpreter.has_undelivered_cancellation(task)
+
+    loop.run_until_complete(main())
+
+
 def test_a_sleep_is_told_from_a_deadline(loop):
     async def main():
         async with asyncio.timeout(1e6):

@@ -1,6 +1,7 @@
 """A shield holds against every cancellation from outside it, and against none from inside."""
 
 import asyncio
+from contextlib import suppress
 from functools import partial
 
 import anyio
@@ -168,6 +169,106 @@ async def test_an_older_history_keeps_its_behaviour(local, monkeypatch, version,
     monkeypatch.setattr("graft.engine.calls.HISTORY_VERSION", version)
     await interrupt(local, styles)
     assert probe.calls == INTERRUPTED
+
+
+async def book(cancel, where="before"):
+    """Cancel this very task, and then enter a shield."""
+    await echo("quote")
+    if where == "before":
+        cancel()
+    with graft.CancelScope(shield=where != "late") as scope:
+        if where != "before":
+            cancel()
+        scope.shield = True
+        await asyncio.sleep(0)
+        await echo("book")
+        probe.calls.append("booked")
+
+
+async def book_and_wait(cancel, where="before"):
+    await book(cancel, where)
+    await asyncio.Event().wait()
+
+
+async def fail_when_cancelled():
+    try:
+        await asyncio.Event().wait()
+    finally:
+        raise ShopError
+
+
+@flow
+async def cancels_itself(style: str):
+    task = asyncio.current_task()
+    try:
+        match style.split():
+            case ["task"]:
+                await book_and_wait(task.cancel)
+            case ["twice"]:
+                task.cancel()
+                with suppress(asyncio.CancelledError):
+                    await asyncio.sleep(0)
+                await book(task.cancel)
+                assert task.cancelling() == 1
+                await asyncio.Event().wait()
+            case ["parent"]:
+                await asyncio.create_task(book(task.cancel))
+                await asyncio.Event().wait()
+            case ["scope"]:
+                with graft.CancelScope() as scope:
+                    await asyncio.gather(book_and_wait(scope.cancel))
+            case ["anyio"]:
+                with anyio.CancelScope() as scope:
+                    await asyncio.create_task(book_and_wait(scope.cancel))
+            case ["winner"]:
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(book_and_wait(group.cancel))
+                    group.create_task(asyncio.Event().wait())
+            case ["body", where]:
+                async with asyncio.TaskGroup() as group:
+                    await book(group.cancel, where)
+            case ["timeout"]:
+                async with asyncio.timeout(None) as timeout:
+                    await book(lambda: timeout.reschedule(0), "inside")
+            case ["handler"]:
+                # A failed group passes on the timeout's cancellation by cancelling the running task again.
+                async with asyncio.timeout(1):
+                    try:
+                        async with asyncio.TaskGroup() as group:
+                            group.create_task(fail_when_cancelled())
+                    except* ShopError:
+                        with graft.CancelScope(shield=True):
+                            await echo("book")
+                            probe.calls.append("booked")
+        return await echo("continued")
+    except asyncio.CancelledError, TimeoutError:
+        return "cancelled"
+
+
+NEEDS_GROUP_CANCEL = pytest.mark.skipif(not hasattr(asyncio.TaskGroup, "cancel"), reason="needs Python 3.15")
+
+
+@pytest.mark.parametrize(
+    ("style", "result"),
+    [
+        *((style, "cancelled") for style in ("task", "twice", "parent")),
+        *((style, "continued") for style in ("scope", "anyio", "timeout", "handler")),
+        *(
+            pytest.param(style, "continued", marks=NEEDS_GROUP_CANCEL)
+            for style in ("winner", "body before", "body inside", "body late")
+        ),
+    ],
+)
+async def test_a_shield_holds_what_its_own_task_has_cancelled(local, eviction, style, result):
+    assert await local.run(cancels_itself, style=style) == result
+    assert "booked" in probe.calls
+
+
+@pytest.mark.parametrize("style", ["task", "timeout"])
+async def test_a_history_of_version_3_lets_that_through(local, monkeypatch, style):
+    monkeypatch.setattr("graft.engine.calls.HISTORY_VERSION", 3)
+    assert await local.run(cancels_itself, style=style) == "cancelled"
+    assert "booked" not in probe.calls
 
 
 @flow

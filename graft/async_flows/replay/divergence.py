@@ -46,6 +46,10 @@ class InvalidOptions(Diverged):
     """
 
 
+class SendStopped(Diverged):
+    """The function of an app's flow was about to send on a connection. The run parks, as for `InvalidOptions`."""
+
+
 def describe_mismatch(difference: str, earlier: str, now: str) -> str:
     """Return the message of a divergence. Any `difference` comes first, since the abbreviated calls may look equal."""
     return "the flow does not match its history: " + "; ".join(filter(None, (difference, earlier, now)))

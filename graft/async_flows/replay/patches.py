@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from graft.plan.calls import LAST_POSITION, MAX_PATCHES, VERSION_3_PATCH, JournalPage, Patch
+from graft.plan.calls import LAST_POSITION, MAX_PATCHES, VERSION_PATCHES, JournalPage, Patch
 
 SHIELDS: Final = "graft:shields"
 
@@ -51,14 +51,25 @@ class Patches:
         An app's worker of version 0.6 or earlier runs every later history by the rules of version 1. So the first
         cancellation that a shield holds is recorded like a patch, and a replay without that record does not hold it.
         """
-        if self.count_with(SHIELDS) > MAX_PATCHES:
-            return False
-        is_patched = self._recorded.get(SHIELDS, position > self._acted_at)
-        return self._given.setdefault(SHIELDS, Patch(SHIELDS, is_patched, position)).is_patched
+        return self._is_first_to_act(SHIELDS, position)
 
     def follows_version_3(self, position: int) -> bool:
         """Return False if an older worker has already run this history where version 3 differs."""
-        return self.count_with(VERSION_3_PATCH) <= MAX_PATCHES and self.answer(VERSION_3_PATCH, position)
+        return self.count_with(VERSION_PATCHES[3]) <= MAX_PATCHES and self.answer(VERSION_PATCHES[3], position)
+
+    def follows_version_4(self, position: int) -> bool:
+        """Return False if an older worker has already run this history where version 4 differs."""
+        return self._is_first_to_act(VERSION_PATCHES[4], position)
+
+    def _is_first_to_act(self, name: str, position: int) -> bool:
+        if self.count_with(name) > MAX_PATCHES:
+            return False
+        is_patched = self._recorded.get(name, position > self._acted_at)
+        return self._given.setdefault(name, Patch(name, is_patched, position)).is_patched
+
+    def has_declined(self, name: str) -> bool:
+        """Return whether the answer for a name has been False in this execution."""
+        return name in self._given and not self._given[name].is_patched
 
     def agree_with(self, page: JournalPage) -> bool:
         """Return False if another execution has recorded something that contradicts an answer of this one."""
@@ -77,4 +88,4 @@ class Patches:
     def unpatched(self) -> tuple[str, ...]:
         """Return the names for which the function has received False."""
         names = (patch.name for patch in self._given.values() if not patch.is_patched)
-        return tuple(name for name in names if name not in (SHIELDS, VERSION_3_PATCH))
+        return tuple(name for name in names if name not in (SHIELDS, *VERSION_PATCHES.values()))

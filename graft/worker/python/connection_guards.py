@@ -35,13 +35,19 @@ _MODIFY_DATABASE: Final = "modify a database"
 
 @functools.cache
 def guard_connections() -> None:
-    """Install the guards, for the life of this process."""
-    for name in ("send", "sendall", "sendmsg"):
+    """Install all guards, for the life of this process."""
+    guard_sends()
+    when_imported("sqlite3", _patch_sqlite)
+
+
+@functools.cache
+def guard_sends() -> None:
+    """Install the guards for connections to servers, for the life of this process."""
+    for name in ("send", "sendall", "sendmsg", "sendfile"):
         _guard_sending(socket.socket, name)
     when_imported("ssl", _patch_ssl)
     when_imported("psycopg", _patch_psycopg)
     when_imported("psycopg2", _patch_psycopg2)
-    when_imported("sqlite3", _patch_sqlite)
 
 
 def _guard_sending(cls: type[socket.socket], name: str) -> None:
@@ -50,7 +56,7 @@ def _guard_sending(cls: type[socket.socket], name: str) -> None:
     @functools.wraps(original)
     def send(sock: socket.socket, /, *args: Any, **kwargs: Any) -> Any:
         if guards_connections() and _is_connection(sock):
-            report_connection_use(USE_NETWORK)
+            report_connection_use(USE_NETWORK, is_send=sock.family in (socket.AF_INET, socket.AF_INET6))
         return original(sock, *args, **kwargs)
 
     setattr(cls, name, send)
@@ -72,7 +78,7 @@ def _refusing(function: Callable[..., Any]) -> Callable[..., Any]:
     @functools.wraps(function)
     def call(*args: Any, **kwargs: Any) -> Any:
         if guards_connections():
-            report_connection_use(USE_NETWORK)
+            report_connection_use(USE_NETWORK, is_send=True)
         return function(*args, **kwargs)
 
     return call
