@@ -44,9 +44,18 @@ class App:
                 return text_response(f"{len(await request.body())} bytes")
             case "/endless":
                 return StreamingResponse(self)
+            case "/cut":
+                return StreamingResponse(self.fail_midway())
+            case "/listening":
+                while (await request.receive())["type"] != "http.disconnect":
+                    pass
             case "/held":
                 await self.release.wait()
         return text_response("hello")
+
+    async def fail_midway(self):
+        yield b"first"
+        raise RuntimeError("no second chunk")
 
     def __aiter__(self):
         return self
@@ -146,6 +155,21 @@ async def test_half_closed_client_gets_its_response(keep_alive):
         stream = await app.connect(head())
         await stream.send_eof()
         assert (await read_all(stream)).endswith(b"hello")
+
+
+async def test_response_that_fails_midway_closes_its_connection():
+    async with served(keep_alive=True) as app:
+        assert (await app.exchange(head("/cut"))).endswith(b"first\r\n")
+        assert await app.is_serving()
+
+
+async def test_application_learns_that_its_client_has_left(caplog):
+    async with served(keep_alive=True) as app:
+        stream = await app.connect(head("/listening"))
+        await until(lambda: app.active)
+        await stream.aclose()
+        assert await app.is_serving()
+    assert "failed" not in caplog.text
 
 
 async def test_connection_is_reused_and_freed_when_the_client_leaves():

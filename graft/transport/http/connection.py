@@ -67,7 +67,11 @@ class _Connection(TCPServer):
     async def _read_data(self) -> None:
         self.protocol.protocol.__class__ = _PlainProtocol  # `run` has just created it, and offers no other hook
         await super()._read_data()
-        await self.context.terminated.set()  # or else the idle timer would hold the slot of a closed connection
+        await self.context.terminated.set()  # closes the connection after the current response
+        # Hypercorn takes the end of the input for a half-close, so a silent stream of events would outlive its client.
+        # Any other response is still sent.
+        if isinstance(self.protocol.protocol, H11Protocol) and (stream := self.protocol.protocol.stream):
+            await stream.app_put({"type": "http.disconnect"})
 
 
 class _PlainProtocol(H11Protocol):

@@ -27,7 +27,7 @@ def text_response(text: str, status: int = HTTPStatus.OK, *, allow: str = "") ->
 async def handle_request(
     app: ASGIApp, limits: HttpLimits, connection: trio.CancelScope, scope: Scope, receive: Receive, send: Send
 ) -> None:
-    """Call `app` with a buffered body, or cancel `connection` if the request is incomplete."""
+    """Call `app` with a buffered body, or cancel `connection` if the request or the response is incomplete."""
     buffered: list[Message] = []
     with trio.move_on_after(limits.timeout_seconds):
         buffered = await _read_body(receive, limits.body_bytes)
@@ -38,7 +38,20 @@ async def handle_request(
     async def replay() -> Message:
         return buffered.pop(0) if buffered else await receive()
 
-    await _call(app, scope, replay, send)
+    is_complete = False
+
+    async def send_or_stop(message: Message) -> None:
+        nonlocal is_complete
+        is_complete = message["type"] == "http.response.body" and not message.get("more_body")
+        try:
+            await send(message)
+        except OSError:  # the client has disconnected
+            connection.cancel()
+            await trio.sleep_forever()
+
+    await _call(app, scope, replay, send_or_stop)
+    if not is_complete:
+        connection.cancel()  # Hypercorn would leave the client waiting for the rest.
 
 
 async def _read_body(receive: Receive, max_bytes: int) -> list[Message]:
