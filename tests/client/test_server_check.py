@@ -5,7 +5,7 @@ import trio
 from attrs import evolve
 
 from graft import Client
-from graft.engine.commands import FLOOR_VERSION
+from graft.engine.commands import FLOOR_RELEASE, FLOOR_VERSION
 from graft.errors import Rejected
 from graft.member.embedded.socket_server import SingleMember
 from graft.transport.compatibility import check_server
@@ -31,11 +31,11 @@ def reported(monkeypatch):
 
 async def test_an_old_server_gets_no_request_except_those_that_upgrade_it(tmp_path, reported):
     async with open_standalone(tmp_path) as member, Client(member.address) as client:
-        reported["fields"] = {"cluster_version": FLOOR_VERSION - 1, "graft_version": "0.8.0"}
+        reported["fields"] = {"cluster_version": FLOOR_VERSION - 1, "graft_version": "0.9.0"}
         for request in (lambda: client.start(PLAN, alias="a"), lambda: client.cancel("r"), client.list):
             with pytest.raises(Rejected, match=r"runs Graft 0\.8\.0, but this client needs"):
                 await request()
-        assert (await client.status()).graft_version == "0.8.0"
+        assert (await client.status()).graft_version == "0.9.0"
         assert await client.members()
         reported["fields"] = {}
         assert not await client.list()
@@ -54,9 +54,9 @@ async def test_concurrent_requests_share_one_check(tmp_path, reported):
 @pytest.mark.parametrize(
     ("address", "release", "step"),
     [
-        ("a:1", "0.9.0", "graft member finalize-upgrade"),
-        ("a:1", "0.8.0", "stop all members"),
-        ("unix:/data/socket", "0.8.0", "owns this data directory"),
+        ("a:1", FLOOR_RELEASE, "graft member finalize-upgrade"),
+        ("a:1", "0.9.0", "stop all members"),
+        ("unix:/data/socket", "0.9.0", "owns this data directory"),
     ],
 )
 def test_the_refusal_names_the_upgrade_step(address, release, step):

@@ -13,9 +13,9 @@ pytestmark = pytest.mark.pure
 
 # The records are shared with a member's own hosts. List here the additions that only those need: raising the version
 # for them would make a new worker refuse the previous release's server.
-UNUSED_BY_APPS = ("MissingFile field 5:", "MissingFile field 6:", ":parks_at_conflicts ")
+UNUSED_BY_APPS = ()
 # An older worker ignores these, and so keeps its earlier rules. An older member omits them.
-OPTIONAL_FOR_APPS = (":read_paths ", ":strictness ", ":has_guard_rules ", ":stops_if_missing ", " is_rehearsal ")
+OPTIONAL_FOR_APPS = (":has_guard_rules ",)
 RELEASED = (Path(__file__).parent / "protocol" / f"{PREVIOUS_PROTOCOL}.txt").read_text().splitlines()
 
 

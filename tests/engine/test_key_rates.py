@@ -5,7 +5,7 @@ from attrs import evolve
 
 from graft.engine import batches
 from graft.engine.backlog import rows
-from graft.engine.commands import RULES, PauseQueue, RegisterPlan, StartRun, needed_version
+from graft.engine.commands import RULES, PauseQueue, StartRun
 from graft.engine.records import DAY_MS
 from graft.engine.replay_rules import GATE_RULES
 from graft.plan import Concurrency, DeclaredPool, ErrorRecord, Retry, decode, encode
@@ -352,8 +352,7 @@ def test_the_waiters_of_the_previous_release_move_to_the_gate_in_order(kind, slo
 
 
 @pytest.mark.parametrize("kind", ["task", "dag"])
-def test_only_a_plan_with_a_rate_needs_the_new_cluster_version(kind):
+def test_only_a_plan_with_a_rate_stores_it(kind):
     old, new = encode(limited(kind, Concurrency())), encode(limited(kind))
     assert b'"rate"' not in old
-    assert needed_version(RegisterPlan(old)) < needed_version(RegisterPlan(new)) == 19
     assert decode(new) == limited(kind)

@@ -10,7 +10,6 @@ from graft.engine.commands import (
     PutSchedule,
     RegisterRelease,
     RemoveSchedules,
-    needed_version,
 )
 from graft.engine.driver import scheduler
 from graft.engine.driver.orders import ProposeCommand
@@ -212,7 +211,3 @@ def test_the_limit_leaves_existing_schedules_changeable(monkeypatch):
     leader = Customers()
     assert [leader.put(number) for number in range(3)] == [None, None, schedules.TOO_MANY]
     assert leader.put(1, cron="@hourly") is None
-
-
-def test_members_of_the_previous_release_never_get_the_command():
-    assert needed_version(PutSchedule("report", b"")) == 19
