@@ -33,7 +33,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVarTuple, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 from weakref import WeakKeyDictionary
 
 import msgspec
@@ -62,7 +62,6 @@ if TYPE_CHECKING:
 
 __all__ = ["TransactionError", "ahas_committed", "atransact", "create_outbox", "has_committed", "prune", "transact"]
 
-Arguments = TypeVarTuple("Arguments")
 
 MAX_RESULT_BYTES: Final = 1 << 20
 MAX_CLAIMS: Final = 5  # the table may be missing, and then an overlapping attempt may win

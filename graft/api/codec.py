@@ -14,7 +14,7 @@ from __future__ import annotations
 import typing
 from collections.abc import Callable, Mapping
 from operator import attrgetter
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import attrs
 from attrs import frozen
@@ -25,7 +25,6 @@ from graft.utilities.type_hints import strict_hints
 SCALARS: Final = {str: "string", int: "uint64", float: "double", bool: "bool", bytes: "bytes"}
 
 Convert = Callable[[Any], Any]
-T = TypeVar("T")
 
 
 @frozen
@@ -103,7 +102,7 @@ class Codec:
                 values[name] = value if convert is None else convert(value)
         return compiled.message(**values)
 
-    def unpack(self, record: type[T], message: Any) -> T:
+    def unpack[T](self, record: type[T], message: Any) -> T:
         """Convert a message to a record. Raises ValueError or PlanError for malformed values."""
         has = message.HasField
         values: dict[str, Any] = {}

@@ -7,21 +7,19 @@ are steps. Both implement this protocol, so that a call which passes a type chec
 from __future__ import annotations
 
 from collections.abc import Awaitable
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 from uuid import UUID
 
 from graft.plan.durations import Duration
 
-R_co = TypeVar("R_co", covariant=True)
 
-
-class AsyncHandle(Protocol[R_co]):
+class AsyncHandle[R](Protocol):
     """A handle of a run whose methods are awaited. `graft.Run` documents them."""
 
     id: str
     created: bool | None
 
-    def result(self, timeout: Duration | None = None) -> Awaitable[R_co]: ...
+    def result(self, timeout: Duration | None = None) -> Awaitable[R]: ...
 
     def signal(self, name: str | UUID, data: Any = None, *, id: str | None = None) -> Awaitable[None]: ...
 

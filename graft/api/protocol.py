@@ -35,7 +35,7 @@ if TYPE_CHECKING:
         ScheduleView,
         WorkerView,
     )
-    from graft.api.inspection import Inspection, LogQuery, LogSlice, R, ReplayOutline, RunCheck, TrialInput
+    from graft.api.inspection import Inspection, LogQuery, LogSlice, ReplayOutline, RunCheck, TrialInput
     from graft.api.interaction import PublishedView, ReplyView, StreamPage
     from graft.api.logs import LogLine
     from graft.api.membership import MemberCapacity, MemberView
@@ -106,7 +106,7 @@ class RunReader(Protocol):
         self, run_id: str, path: str | None = None, *, follow: bool = False, lost: OnMemberLost = ignore_lost
     ) -> AsyncGenerator[LogLine]: ...
 
-    async def inspect(self, query: Inspection[R]) -> R:
+    async def inspect[R](self, query: Inspection[R]) -> R:
         """Return a bounded part of a run: its outline, or a page of items or events. Large values are summarized."""
 
     async def log_slices(self, query: LogQuery) -> Sequence[LogSlice]: ...

@@ -23,7 +23,7 @@ from contextvars import Context
 from functools import cache, partial
 from itertools import count
 from types import AsyncGeneratorType, CoroutineType, FrameType
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, NoReturn, Self, cast
 from weakref import WeakKeyDictionary
 
 from attrs import evolve
@@ -40,7 +40,6 @@ if TYPE_CHECKING:
 else:
     _AbstractLoop = asyncio.AbstractEventLoop
 
-T = TypeVar("T")
 
 IN_A_TASK: Final = "move it into a `@task`, and await that"
 _AS_TASKS: Final = "wrap each in `asyncio.create_task()` first"
@@ -52,7 +51,7 @@ class InlineExecutor(Executor):
     """An executor whose functions a flow calls directly, for libraries that send every plain function to one."""
 
 
-class Future(asyncio.Future[T]):
+class Future[T](asyncio.Future[T]):
     """A future whose hash is the same in every replay."""
 
     def __init__(self, loop: FlowLoop) -> None:
@@ -63,7 +62,7 @@ class Future(asyncio.Future[T]):
         return self._hash
 
 
-class StepWaiter(Future[T]):
+class StepWaiter[T](Future[T]):
     """A future that its task's cancellation does not complete, because the step has to stop first."""
 
     def __init__(self, loop: FlowLoop, on_cancel: Callable[[object], None]) -> None:
@@ -672,7 +671,7 @@ class FlowLoop(_AbstractLoop):
     def get_task_factory(self) -> None:
         return None
 
-    def run_in_executor(self, executor: Executor | None, func: Callable[..., T], *args: object) -> asyncio.Future[T]:
+    def run_in_executor[T](self, executor: Executor | None, func: Callable[..., T], *args: object) -> asyncio.Future[T]:
         if not isinstance(executor, InlineExecutor):
             self.refuse("an async flow cannot use a thread or a process", IN_A_TASK)
         future: Future[T] = Future(self)

@@ -10,7 +10,7 @@ import inspect
 import math
 from collections.abc import Awaitable, Callable
 from types import TracebackType
-from typing import TYPE_CHECKING, Self, TypeVarTuple, cast
+from typing import TYPE_CHECKING, Self, cast
 
 from graft.async_flows import interpreter
 from graft.async_flows.cancellation import CancelStatus, Interruption, entered_scopes
@@ -20,8 +20,6 @@ from graft.plan.durations import Duration, to_seconds
 
 if TYPE_CHECKING:
     import anyio
-
-Args = TypeVarTuple("Args")
 
 
 class CancelScope:
@@ -276,7 +274,9 @@ class Nursery:
         self._label = ""
         self._outer_label = ""
 
-    def start_soon(self, function: Callable[[*Args], Awaitable[object]], *args: *Args, name: object = None) -> None:
+    def start_soon[*Args](
+        self, function: Callable[[*Args], Awaitable[object]], *args: *Args, name: object = None
+    ) -> None:
         """Run `function(*args)` as a branch. `function` is a task, a flow or any async function."""
         if self._loop is None:
             raise RuntimeError("the nursery is closed: start branches inside its `async with` block")

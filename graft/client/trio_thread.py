@@ -12,11 +12,9 @@ from collections.abc import AsyncGenerator, Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from contextvars import copy_context
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 import trio
-
-T = TypeVar("T")
 
 CLOSED: Final = "the client was closed while it was in use"
 END: Final[Any] = object()  # marks an exhausted iterator
@@ -78,7 +76,7 @@ class TrioThread:
         with suppress(trio.RunFinishedError):
             self._token.run_sync_soon(scope.cancel)
 
-    async def call(self, function: Callable[..., Awaitable[T]], *arguments: Any) -> T:
+    async def call[T](self, function: Callable[..., Awaitable[T]], *arguments: Any) -> T:
         """Call a Trio function. If the caller is cancelled, cancel the function and wait for it to exit.
 
         It sees the caller's context variables, such as the current span of a trace.
@@ -107,7 +105,7 @@ class TrioThread:
         self._token.run_sync_soon(start)
         return await _wait(future, lambda: self._cancel(scope))
 
-    async def iterate(self, generator: AsyncGenerator[T]) -> AsyncGenerator[T]:
+    async def iterate[T](self, generator: AsyncGenerator[T]) -> AsyncGenerator[T]:
         """Yield the items of a Trio generator, which must not hold a cancel scope across `yield`."""
         try:
             while (item := await self.call(anext, generator, END)) is not END:

@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from itertools import pairwise
-from typing import Final, NamedTuple, TypeVar, overload
+from typing import Final, NamedTuple, overload
 
 import msgspec
 from attrs import evolve
@@ -27,8 +27,6 @@ from graft.engine.records import CALL, ENTRY, History, template_key, value_key
 from graft.plan import Block, Node, Plan
 from graft.plan.actions import SleepAction
 from graft.plan.calls import ARGUMENTS, EVENTS, LAST_POSITION, Call, EntryKind
-
-T = TypeVar("T")
 
 TIMER: Final = plan_graph(
     Plan("timer", (Block("flow", "timer", (Node("sleep", SleepAction(("var", ARGUMENTS))),)),)), ""
@@ -82,7 +80,7 @@ def template_graph(data: bytes) -> PlanGraph:
     return added_graph(data)
 
 
-class _Column(Sequence[T]):
+class _Column[T](Sequence[T]):
     """A column of a block's graph, followed by a value for each call.
 
     The values of calls are computed on demand, so the column grows with its journal.

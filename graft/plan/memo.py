@@ -7,11 +7,9 @@ member has its own caches, which release a plan when no run needs it.
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from graft.utilities.caches import BoundedDict
-
-T = TypeVar("T")
 
 MAX_RESULTS: Final = 16_384
 
@@ -21,7 +19,7 @@ class PlanMemo:
         self.is_enabled = False
         self._results = BoundedDict[Hashable, Any](limit=MAX_RESULTS)
 
-    def call(self, key: Hashable, function: Callable[..., T], *arguments: object) -> T:
+    def call[T](self, key: Hashable, function: Callable[..., T], *arguments: object) -> T:
         """Call a function, unless its result for `key` is known. The result must be immutable."""
         if not self.is_enabled:
             return function(*arguments)

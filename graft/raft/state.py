@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
-from typing import Concatenate, ParamSpec
+from typing import Concatenate
 
 from graft.raft.config import Config
 from graft.raft.effects import DropHeld, Effect, Persist, ReadEntries, ReportRole, Send, Stop
@@ -19,8 +19,6 @@ from graft.raft.outbox import WAITS, must_wait
 from graft.raft.pending import IncomingSnapshot, ReadPurpose, RepairSearch, Transfer, WaitingRead
 from graft.raft.records import Configuration, HardState, RecoveredState, SnapshotMeta
 from graft.raft.view import View
-
-P = ParamSpec("P")
 
 
 class RaftState:
@@ -149,7 +147,7 @@ class RaftState:
     def emit(self, effect: Effect) -> None:
         self.effects.append(effect)
 
-    def send(
+    def send[**P](
         self, target: str, kind: Callable[Concatenate[str, str, int, int, P], Message], *args: P.args, **body: P.kwargs
     ) -> None:
         """Queue a message in the current term, filling in its envelope. It is emitted when the current call ends.
@@ -158,7 +156,7 @@ class RaftState:
         """
         self.outbox.append(kind(self.id, target, self.incarnation, self.term, *args, **body))
 
-    def send_with_term(
+    def send_with_term[**P](
         self,
         term: int,
         target: str,

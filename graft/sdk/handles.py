@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from functools import cache, partial
 from pathlib import Path
 from types import ModuleType
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Final, cast, overload
 from uuid import UUID
 
 from graft.api import operations
@@ -53,13 +53,11 @@ if TYPE_CHECKING:
     from graft.storage.blobs.buffers import Blobs
     from graft.use_cases.connections.location import Location
 
-R = TypeVar("R", covariant=True, default=Any)  # The default keeps a plain `Run` a complete annotation.
-T = TypeVar("T")
 
 RELAY_SECONDS: Final = 30.0  # how long a handle waits for its start to leave the outbox
 
 
-class AsyncRun(AsyncHandle[R]):
+class AsyncRun[R = Any](AsyncHandle[R]):
     """A `Run` whose methods are coroutines, for asyncio and Trio. `astart` and `aget_run` return one.
 
     Cancelling a method does not cancel the run. It has the attributes `id` and `created` too.
@@ -258,7 +256,7 @@ class AsyncRun(AsyncHandle[R]):
     @overload
     async def state(self, *, after: int | None = None, timeout: Duration | None = None) -> PublishedState: ...  # noqa: ASYNC109
     @overload
-    async def state(self, *, after: int | None = None, timeout: Duration | None = None, returns: type[T]) -> T: ...  # noqa: ASYNC109
+    async def state[T](self, *, after: int | None = None, timeout: Duration | None = None, returns: type[T]) -> T: ...  # noqa: ASYNC109
     @overload
     async def state(self, *, after: int | None = None, timeout: Duration | None = None, returns: Any = Any) -> Any: ...  # noqa: ASYNC109
     async def state(self, *, after: int | None = None, timeout: Duration | None = None, returns: Any = Any) -> Any:  # noqa: ASYNC109
@@ -275,7 +273,7 @@ class AsyncRun(AsyncHandle[R]):
         return convert_state(returns, escape(view.fields), Decoder(), run_id=self.id)
 
     @overload
-    async def request(
+    async def request[T](
         self,
         name: str,
         data: Any = None,
@@ -368,7 +366,7 @@ class _Events(AsyncIterator["EventView"]):
         return self._events.popleft()
 
 
-class Run(Generic[R]):
+class Run[R = Any]:  # The default keeps a plain `Run` a complete annotation.
     """A handle of a run, returned by `start` and `get_run`. It holds no resources, and any thread can use it.
 
     A method that waits for the run or changes it also resumes it, if it was interrupted. For type checkers, `Run[R]`
@@ -482,7 +480,7 @@ class Run(Generic[R]):
     @overload
     def state(self, *, after: int | None = None, timeout: Duration | None = None) -> PublishedState: ...
     @overload
-    def state(self, *, after: int | None = None, timeout: Duration | None = None, returns: type[T]) -> T: ...
+    def state[T](self, *, after: int | None = None, timeout: Duration | None = None, returns: type[T]) -> T: ...
     @overload
     def state(self, *, after: int | None = None, timeout: Duration | None = None, returns: Any = Any) -> Any: ...
     def state(self, *, after: int | None = None, timeout: Duration | None = None, returns: Any = Any) -> Any:
@@ -503,7 +501,7 @@ class Run(Generic[R]):
         return complete(self._run.state(after=after, timeout=timeout, returns=returns))
 
     @overload
-    def request(
+    def request[T](
         self, name: str, data: Any = None, *, id: str | None = None, timeout: Duration | None = None, returns: type[T]
     ) -> T: ...
     @overload

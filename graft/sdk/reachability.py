@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable, Sequence
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 import trio
 
@@ -29,8 +29,6 @@ from graft.sdk.outages import (
 )
 from graft.utilities.exception_groups import first_error
 
-T = TypeVar("T")
-
 
 class Reachability:
     """The time at which a cluster last responded. Probes run in `nursery`."""
@@ -42,7 +40,7 @@ class Reachability:
         self._responded_at = -math.inf
         self._is_probing = False
 
-    async def call(self, function: Callable[[], Awaitable[T]], seconds: float) -> T:
+    async def call[T](self, function: Callable[[], Awaitable[T]], seconds: float) -> T:
         """Call an idempotent function. Raises Unreachable once the cluster has not responded for `seconds`."""
         deadline = trio.current_time() + seconds
         errors: list[GraftError] = []
@@ -67,7 +65,7 @@ class Reachability:
                     return result
                 await trio.sleep(REPEAT_SECONDS)
 
-    async def call_within(self, function: Callable[[], Awaitable[T]], seconds: float) -> T:
+    async def call_within[T](self, function: Callable[[], Awaitable[T]], seconds: float) -> T:
         """Call a function. Raises NoResponse if `seconds` have passed and the cluster does not respond."""
         async with open_background_nursery() as nursery:
             nursery.start_soon(self._watch_deadline, seconds)

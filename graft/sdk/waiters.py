@@ -16,14 +16,11 @@ from collections.abc import Awaitable, Callable, Hashable
 from concurrent.futures import Future
 from contextlib import suppress
 from types import NoneType
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 
 from graft.errors import GraftError
 from graft.programs.exceptions import RunFailed
 from graft.utilities.coroutines import run_sync
-
-T = TypeVar("T")
-
 
 MAX_COMPUTATIONS: Final = 16  # at a time, because each may open files or start a compiler
 MAX_SMALL_PARTS: Final = 100
@@ -41,10 +38,10 @@ class Waiter(Protocol):
     def mailbox(self) -> Mailbox:
         """Return a new mailbox for the calling thread or task."""
 
-    async def compute(self, function: Callable[[], T]) -> T:
+    async def compute[T](self, function: Callable[[], T]) -> T:
         """Call a function that may block."""
 
-    async def share(self, key: Hashable, function: Callable[[], Awaitable[T]]) -> T:
+    async def share[T](self, key: Hashable, function: Callable[[], Awaitable[T]]) -> T:
         """Await a function, or take the result of a call with the same key that starts after this one."""
 
 
@@ -94,11 +91,11 @@ class _Blocking:
 
         return Mailbox(messages.put, get)
 
-    async def compute(self, function: Callable[[], T]) -> T:
+    async def compute[T](self, function: Callable[[], T]) -> T:
         with self._slots:
             return function()
 
-    async def share(self, key: Hashable, function: Callable[[], Awaitable[T]]) -> T:
+    async def share[T](self, key: Hashable, function: Callable[[], Awaitable[T]]) -> T:
         """Share nothing, because the function runs in the caller's thread and may depend on it."""
         return await function()
 
@@ -137,7 +134,7 @@ class _EventLoop:
 
         return Mailbox(put, local.get)
 
-    async def compute(self, function: Callable[[], T]) -> T:
+    async def compute[T](self, function: Callable[[], T]) -> T:
         """Use temporary threads, because the thread pools of both libraries leave idle threads behind."""
         result: Future[T] = Future()
         mailbox = self.mailbox()
@@ -153,7 +150,7 @@ class _EventLoop:
             result.cancel()
         return result.result()
 
-    async def share(self, key: Hashable, function: Callable[[], Awaitable[T]]) -> T:
+    async def share[T](self, key: Hashable, function: Callable[[], Awaitable[T]]) -> T:
         """Share a call among the tasks that are ready at the same time. If it fails, each makes its own."""
         loop: object
         if is_trio():

@@ -7,7 +7,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from contextlib import aclosing, suppress
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 from attrs import evolve
@@ -44,8 +44,6 @@ if TYPE_CHECKING:
 SEARCH_PAGE_SECONDS = 2.0  # a slow search returns a partial page after this long
 REACTION_POLL_SECONDS = 0.02
 
-T = TypeVar("T")
-
 
 class StateReader(ABC):
     """The methods of `RunReader` that need only the replicated state. `now` returns Unix time in milliseconds.
@@ -68,7 +66,7 @@ class StateReader(ABC):
             return self._history.resolve_alias(self._stored(run.removeprefix(ALIAS_PREFIX)), answer_id)
         return self._stored(run)
 
-    def _local(self, response: T) -> T:
+    def _local[T](self, response: T) -> T:
         return localize(self.namespace, response)
 
     def _stopped_at(self) -> int | None:
@@ -136,7 +134,7 @@ class StateReader(ABC):
             self._stopped_at(), self._local(self._history.run_view(self._stored_run(run_id), around, brief=brief))
         )
 
-    async def inspect(self, query: Inspection[T]) -> T:
+    async def inspect[T](self, query: Inspection[T]) -> T:
         from graft.api.inspection import AssessmentQuery, OutlineQuery
 
         if isinstance(query, AssessmentQuery):

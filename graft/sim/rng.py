@@ -11,9 +11,6 @@ from __future__ import annotations
 
 from collections.abc import MutableSequence, Sequence
 from hashlib import blake2b
-from typing import TypeVar
-
-T = TypeVar("T")
 
 _MASK = (1 << 64) - 1
 _GAMMA = 0x9E3779B97F4A7C15
@@ -62,16 +59,16 @@ class SplitMix:
         log2 = ((64 - (bits - 1)) << 16) - fraction
         return (mean * log2 * _LN2_16) >> 32
 
-    def choice(self, items: Sequence[T]) -> T:
+    def choice[T](self, items: Sequence[T]) -> T:
         return items[self.below(len(items))]
 
-    def sample(self, items: Sequence[T], count: int) -> list[T]:
+    def sample[T](self, items: Sequence[T], count: int) -> list[T]:
         """Return `count` distinct items in random order."""
         pool = list(items)
         self.shuffle(pool)
         return pool[:count]
 
-    def shuffle(self, items: MutableSequence[T]) -> None:
+    def shuffle[T](self, items: MutableSequence[T]) -> None:
         for last in range(len(items) - 1, 0, -1):
             other = self.below(last + 1)
             items[last], items[other] = items[other], items[last]

@@ -8,11 +8,6 @@ definition of "the same failure" and any further simplifications of its cases.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TypeVar
-
-CaseT = TypeVar("CaseT")
-ResultT = TypeVar("ResultT")
-FaultT = TypeVar("FaultT")
 
 
 class Shrinker[CaseT, ResultT]:
@@ -34,7 +29,7 @@ class Shrinker[CaseT, ResultT]:
                 return True
         return False
 
-    def remove_faults(
+    def remove_faults[FaultT](
         self,
         get_faults: Callable[[ResultT], tuple[FaultT, ...]],
         make_case: Callable[[ResultT, tuple[FaultT, ...]], CaseT],

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from pathlib import Path
-from typing import TypeVar
 
 import lmdb
 from attrs import define, field
@@ -25,8 +24,6 @@ from graft.storage.migration import open_migrated
 from graft.storage.reads import TableReader
 from graft.storage.records import ODD_TABLES
 from graft.storage.segment_log import SegmentLog, Watermark
-
-T = TypeVar("T")
 
 
 def open_reader(path: Path | str) -> DiskReader:
@@ -67,7 +64,7 @@ class DiskReader:
         """Return whether `owner` still holds the directory."""
         return is_owned(self._layout.lock, self.owner)
 
-    def _read_consistently(self, read: Callable[[], T]) -> T:
+    def _read_consistently[T](self, read: Callable[[], T]) -> T:
         """Call `read`, retrying if the owner installs a snapshot in the meantime."""
         while True:
             self._refresh_generation()

@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import wraps
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import pytest
 import trio
@@ -21,7 +21,6 @@ from attrs import evolve, frozen
 
 from graft.executors.interface import Executor, Job, JobStatus, Unavailable
 
-T = TypeVar("T")
 Connect = Callable[[], AbstractAsyncContextManager[Executor]]
 
 POLL_SECONDS: Final = 0.1
@@ -58,7 +57,7 @@ class Harness:
     def release(self) -> None:
         (self.directory / "hold").unlink(missing_ok=True)
 
-    async def call(
+    async def call[T](
         self, method: Callable[..., Awaitable[T]], *arguments: object, until: Callable[[T], bool] = lambda _: True
     ) -> T:
         """Repeat a call until the engine is available and the result is as expected."""

@@ -18,7 +18,7 @@ from __future__ import annotations
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, suppress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import trio
 
@@ -32,7 +32,6 @@ DIGEST_LENGTH: Final = 64
 
 FileReader = Callable[[str], Iterator[bytes]]
 """A blocking reader that yields a file's chunks by SHA-256, or raises GraftError if it is missing."""
-T = TypeVar("T")
 
 
 class _BlockingConnection:
@@ -53,7 +52,9 @@ class _BlockingConnection:
             while data := self._when_ready(trio.lowlevel.wait_readable, self._socket.recv, READ_BYTES):
                 yield self._tls.decrypt(data)
 
-    def _when_ready(self, ready: Callable[[Any], Awaitable[None]], operation: Callable[[Any], T], argument: Any) -> T:
+    def _when_ready[T](
+        self, ready: Callable[[Any], Awaitable[None]], operation: Callable[[Any], T], argument: Any
+    ) -> T:
         trio.from_thread.check_cancelled()
         while True:
             try:

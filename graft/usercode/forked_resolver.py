@@ -19,7 +19,7 @@ import time
 import warnings
 from collections.abc import Callable, Mapping
 from types import TracebackType
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 from graft.plan.signature import Signature
 from graft.platform import LINUX
@@ -31,7 +31,6 @@ MAX_SECONDS = 1e6  # `select` rejects an infinite timeout
 POLL_SECONDS = 0.005
 TIMEOUT_VARIABLE = "GRAFT_IMPORT_SECONDS"
 
-T = TypeVar("T")
 Response = Signature | tuple[str, str, str]  # message, type and hint of a TargetProblem
 
 
@@ -72,7 +71,7 @@ class ForkedResolver:
             raise TargetProblem(message, type=type, hint=hint)
         return response
 
-    def call(self, function: Callable[..., T], *arguments: Any, description: str, extra_seconds: float = 0.0) -> T:
+    def call[T](self, function: Callable[..., T], *arguments: Any, description: str, extra_seconds: float = 0.0) -> T:
         """Call a module-level function in the child and return its result. Arguments and result must be picklable.
 
         Raises TargetProblem, mentioning `description`, if the child exits or exceeds the timeout plus `extra_seconds`.

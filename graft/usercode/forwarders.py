@@ -8,7 +8,7 @@ declares a check. A worker calls that before the task and its `around_step` func
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from graft.usercode.function_calls import DESCRIBE_ATTRIBUTE, CallDescription
 
@@ -18,12 +18,11 @@ ForwardingCheck = Callable[[Mapping[str, Any]], None]
 It may import modules. It must accept the absence of a param, since `graft check --live` does not load large ones.
 """
 
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 _ATTRIBUTE: Final = "__graft_forwarding_check__"
 
 
-def forwarder(
+def forwarder[Function: Callable[..., Any]](
     check: ForwardingCheck, describe: Callable[[Mapping[str, Any]], CallDescription] | None = None
 ) -> Callable[[Function], Function]:
     """Return a decorator that declares the check of a forwarding task's function.

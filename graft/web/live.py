@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Awaitable, Callable, Hashable, Iterator
 from contextlib import contextmanager
 from math import inf
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, cast
 
 import msgspec
 import trio
@@ -23,8 +23,6 @@ from graft.api.protocol import RunReader
 from graft.web.problems import HttpError
 from graft.web.responses import Stream
 from graft.web.routing import Call
-
-T = TypeVar("T")
 
 REST_FACTOR: Final = 10
 MAX_REST_SECONDS: Final = 3.0
@@ -66,7 +64,7 @@ class Coalescer:
     def __init__(self) -> None:
         self._queues: dict[Hashable, _Queue] = {}
 
-    async def read(self, key: Hashable, read: Callable[[], Awaitable[T]]) -> T:
+    async def read[T](self, key: Hashable, read: Callable[[], Awaitable[T]]) -> T:
         queue = self._queues.setdefault(key, _Queue())
         queue.requests += 1
         outdated = queue.started

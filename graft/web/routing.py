@@ -25,7 +25,7 @@ import inspect
 import pkgutil
 from collections.abc import Awaitable, Callable, Mapping
 from functools import cache, cached_property
-from typing import Annotated, Any, Final, Literal, TypeVar, get_origin
+from typing import Annotated, Any, Final, Literal, get_origin
 
 import trio
 from attrs import fields, frozen
@@ -38,8 +38,6 @@ from graft.plan.peers import ALIAS_PREFIX
 from graft.utilities.type_hints import signature, strict_hints
 from graft.web import routes
 from graft.web.backend import Backend, Caller
-
-T = TypeVar("T")
 
 PREFIX: Final = "/api/v1"
 PUBLIC: Final = "public"
@@ -72,7 +70,7 @@ class Call:
     nursery: trio.Nursery
     _components: dict[type, Any]
 
-    def shared(self, cls: type[T]) -> T:
+    def shared[T](self, cls: type[T]) -> T:
         """Return the application's instance of `cls`: the one passed to `create_app`, or else a cached `cls()`."""
         if cls not in self._components:
             self._components[cls] = cls()

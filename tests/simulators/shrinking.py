@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from graft.sim.shrinking import CaseT, ResultT, Shrinker
+from graft.sim.shrinking import Shrinker
 
 
-class BoundedShrinker(Shrinker[CaseT, ResultT]):
+class BoundedShrinker[CaseT, ResultT](Shrinker[CaseT, ResultT]):
     """A shrinker that gives up after `max_runs` runs, and reports each smaller case."""
 
     def __init__(

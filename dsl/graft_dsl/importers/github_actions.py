@@ -9,7 +9,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import product
 from math import prod
-from typing import Any, Final, NotRequired, TypedDict, TypeVar
+from typing import Any, Final, NotRequired, TypedDict
 
 import msgspec
 from attrs import define, evolve, field
@@ -41,7 +41,6 @@ Table = dict[str, Any]
 Scalar = str | int | float | bool | None
 Env = dict[str, Scalar] | str | None
 
-T = TypeVar("T")
 
 _EXPRESSION = re.compile(r"\$\{\{(.*?)\}\}", re.DOTALL)
 _WITHOUT_ENV = re.compile(r"\$\{\{((?:(?!\benv\.|\}\}).)*)\}\}")
@@ -610,7 +609,7 @@ class _Importer:
             test = truth(operand)
             node["when"] = test if " " in test or test.startswith("bool(") else f"bool({test})"
 
-    def _translated(self, translate: Callable[[str, VariableResolver], T], text: str, scope: _Scope) -> T | None:
+    def _translated[T](self, translate: Callable[[str, VariableResolver], T], text: str, scope: _Scope) -> T | None:
         try:
             return translate(text, lambda name: self._variable(name, scope))
         except Untranslatable as error:

@@ -8,23 +8,19 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import cache
-from typing import Any, Never, NoReturn, Protocol, TypeVar, cast
+from typing import Any, Never, NoReturn, Protocol, cast
 
 from graft.runtime_loader import load_runtime
 
 # `Task`, `FlowFunction`, `FlowFile` and `Planned`. They are parameters, as `steps`, which defines them, imports this.
-TaskT_contra = TypeVar("TaskT_contra", contravariant=True)
-FlowT_contra = TypeVar("FlowT_contra", contravariant=True)
-FileT_contra = TypeVar("FileT_contra", contravariant=True)
-StepT_contra = TypeVar("StepT_contra", contravariant=True)
 
 
-class Runtime(Protocol[TaskT_contra, FlowT_contra, FileT_contra, StepT_contra]):
+class Runtime[TaskT, FlowT, FileT, StepT](Protocol):
     """The operations on tasks and flows that need more than the language."""
 
     # Anywhere
 
-    def run_flow(self, flow: FlowT_contra | FileT_contra, params: dict[str, Any]) -> Any:
+    def run_flow(self, flow: FlowT | FileT, params: dict[str, Any]) -> Any:
         """Run a flow to its end, and return its result."""
 
     def enqueue(self, target: Any, args: tuple[Any, ...], kwargs: dict[str, Any], options: Mapping[str, Any]) -> object:
@@ -41,10 +37,10 @@ class Runtime(Protocol[TaskT_contra, FlowT_contra, FileT_contra, StepT_contra]):
     def aenqueue_many(self, target: Any, calls: Iterable[Any], options: Mapping[str, Any]) -> Awaitable[Any]:
         """Return the coroutine, or in an async flow the steps, that do so."""
 
-    def validators_of(self, flow: FlowT_contra) -> object:
+    def validators_of(self, flow: FlowT) -> object:
         """Return the targets of the steps that validate a flow's params, as attributes."""
 
-    def display(self, flow: FlowT_contra) -> dict[str, str]:
+    def display(self, flow: FlowT) -> dict[str, str]:
         """Return a flow's graph, or its errors, by MIME type."""
 
     def is_async_flow_running(self) -> bool:
@@ -52,17 +48,15 @@ class Runtime(Protocol[TaskT_contra, FlowT_contra, FileT_contra, StepT_contra]):
 
     # Only in an async flow
 
-    def call_task(self, task: TaskT_contra, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Awaitable[Any]:
+    def call_task(self, task: TaskT, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Awaitable[Any]:
         """Return the step that calls a task."""
 
-    def call_flow(
-        self, flow: FlowT_contra | FileT_contra, args: tuple[Any, ...], kwargs: dict[str, Any]
-    ) -> Awaitable[Any]:
+    def call_flow(self, flow: FlowT | FileT, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Awaitable[Any]:
         """Return the step that runs a sub-flow."""
 
     def call_map(
         self,
-        target: TaskT_contra | FlowT_contra | FileT_contra,
+        target: TaskT | FlowT | FileT,
         items: Iterable[Any],
         args: tuple[Any, ...],
         kwargs: dict[str, Any],
@@ -70,7 +64,7 @@ class Runtime(Protocol[TaskT_contra, FlowT_contra, FileT_contra, StepT_contra]):
         """Return the steps that call a task or a flow once per item."""
 
     def call_builtin(
-        self, verb: Callable[..., StepT_contra], name: str, payload: object, keys: dict[str, Any]
+        self, verb: Callable[..., StepT], name: str, payload: object, keys: dict[str, Any]
     ) -> Awaitable[Any]:
         """Return the step that `verb(payload, **keys)` would declare in a `def` flow."""
 

@@ -11,7 +11,7 @@ Python's types cannot add keywords to a signature, so a call has these overloads
 
 from asyncio import Future
 from collections.abc import Coroutine, Generator, Iterable, Mapping
-from typing import Any, ParamSpec, Protocol, TypeVar, Unpack, overload
+from typing import Any, Protocol, Unpack, overload
 
 from graft import AsyncRun, Context, Run
 from graft_dsl.python.app_tasks import AppTask
@@ -20,19 +20,12 @@ from graft_dsl.python.prepared_calls import PreparedCall
 from graft_dsl.python.references import Reference
 from graft_dsl.python.steps import FlowFunction, Planned, Task
 
-P = ParamSpec("P")
-Q = ParamSpec("Q")
-R = TypeVar("R")
-Key = TypeVar("Key")
-Result = TypeVar("Result")  # What a call returns.
-Item = TypeVar("Item")  # What `map` returns for each item.
-
 MYPY = False  # mypy takes this name to be true.
 
 if MYPY:
     # asyncio takes unions such as `Future[T] | Awaitable[T]`. A class that derives from `Any` matches both members, and
     # mypy then infers `T` only if each member says something about it.
-    class _Awaitable(Future[Any], Generator[Any, Any, R], Coroutine[Any, Any, R]):  # type: ignore[misc]
+    class _Awaitable[R](Future[Any], Generator[Any, Any, R], Coroutine[Any, Any, R]):  # type: ignore[misc]
         # In a `def` flow, these are fields of the result.
         cancel: Any
         cancelled: Any
@@ -41,9 +34,9 @@ if MYPY:
         result: Any
 
 else:
-    class _Awaitable(Coroutine[Any, Any, R]): ...
+    class _Awaitable[R](Coroutine[Any, Any, R]): ...
 
-class Step(Reference, _Awaitable[R], Any):  # type: ignore[misc]
+class Step[R](Reference, _Awaitable[R], Any):  # type: ignore[misc]
     """The base of `Planned`. It is a coroutine, because `asyncio.create_task` accepts no other awaitable."""
 
     # In a `def` flow, these are fields of the result.
@@ -54,7 +47,7 @@ class Step(Reference, _Awaitable[R], Any):  # type: ignore[misc]
     def __await__(self) -> Generator[Any, Any, R]: ...
 
 # mypy ignores the prefix of a `Concatenate` in the type of `self`, but not a parameter in a protocol.
-class _TakesContext(Protocol[Q]):
+class _TakesContext[**Q](Protocol):
     def _signature(self, ctx: Context, /, *args: Q.args, **kwargs: Q.kwargs) -> None: ...
 
 class _Target[**P, Item]:
@@ -64,7 +57,7 @@ class _Target[**P, Item]:
     @overload
     def map(self, items: Reference, /, *args: Any, **kwargs: Any) -> Planned[list[Item]]: ...
     @overload
-    def map(self, items: Mapping[Key, Any], /, *args: Any, **kwargs: Any) -> Planned[dict[Key, Item]]: ...
+    def map[Key](self, items: Mapping[Key, Any], /, *args: Any, **kwargs: Any) -> Planned[dict[Key, Item]]: ...
     @overload
     def map(self, items: Any = ..., /, *args: Any, **kwargs: Any) -> Planned[list[Item]]: ...
 
@@ -74,7 +67,7 @@ class ConfiguredCall[**P, Result, Item](_Target[P, Item]):
     @overload
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Result: ...
     @overload
-    def __call__(self: _TakesContext[Q], *args: Q.args, **kwargs: Q.kwargs) -> Result: ...
+    def __call__[**Q](self: _TakesContext[Q], *args: Q.args, **kwargs: Q.kwargs) -> Result: ...
 
 class _Call[**P, Result, Item](_Target[P, Item]):
     def using(self, **options: Unpack[StepOptions]) -> ConfiguredCall[P, Result, Item]:
@@ -83,7 +76,7 @@ class _Call[**P, Result, Item](_Target[P, Item]):
     @overload  # type: ignore[performance-limit, unused-ignore]
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Result: ...
     @overload
-    def __call__(self: _TakesContext[Q], *args: Q.args, **kwargs: Q.kwargs) -> Result: ...
+    def __call__[**Q](self: _TakesContext[Q], *args: Q.args, **kwargs: Q.kwargs) -> Result: ...
     @overload
     def __call__(self, *args: Any, affinity: Any, **kwargs: Any) -> Result: ...
     @overload
@@ -253,39 +246,39 @@ class _Call[**P, Result, Item](_Target[P, Item]):
     @overload
     def __call__(self, *args: Any, with_: Any, **kwargs: Any) -> Result: ...
 
-class _Start(_Target[P, Item]):
+class _Start[**P, Item](_Target[P, Item]):
     @overload
     def enqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Run[Item]: ...
     @overload
-    def enqueue(self: _TakesContext[Q], /, *args: Q.args, **kwargs: Q.kwargs) -> Run[Item]: ...
+    def enqueue[**Q](self: _TakesContext[Q], /, *args: Q.args, **kwargs: Q.kwargs) -> Run[Item]: ...
     @overload
     async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> AsyncRun[Item]: ...
     @overload
-    async def aenqueue(self: _TakesContext[Q], /, *args: Q.args, **kwargs: Q.kwargs) -> AsyncRun[Item]: ...
+    async def aenqueue[**Q](self: _TakesContext[Q], /, *args: Q.args, **kwargs: Q.kwargs) -> AsyncRun[Item]: ...
     @overload
     def prepare(self, /, *args: P.args, **kwargs: P.kwargs) -> PreparedCall[Item]: ...
     @overload
-    def prepare(self: _TakesContext[Q], /, *args: Q.args, **kwargs: Q.kwargs) -> PreparedCall[Item]: ...
+    def prepare[**Q](self: _TakesContext[Q], /, *args: Q.args, **kwargs: Q.kwargs) -> PreparedCall[Item]: ...
     def enqueue_many(self, calls: Iterable[PreparedCall[Item]], /) -> list[Run[Item]]: ...
     async def aenqueue_many(self, calls: Iterable[PreparedCall[Item]], /) -> list[AsyncRun[Item]]: ...
 
-class ConfiguredStart(ConfiguredCall[P, Result, Item], _Start[P, Item]):
+class ConfiguredStart[**P, Result, Item](ConfiguredCall[P, Result, Item], _Start[P, Item]):
     """The result of `using` for a flow or an app's task."""
 
-class _CallOrStart(_Call[P, Result, Item], _Start[P, Item]):
+class _CallOrStart[**P, Result, Item](_Call[P, Result, Item], _Start[P, Item]):
     def using(self, **options: Unpack[RunOptions]) -> ConfiguredStart[P, Result, Item]:
         """Set the options of the call, `map` or `enqueue` that follows: `send.using(delay="1h").enqueue(7)`."""
 
-class TypedAppTask(_CallOrStart[P, Planned[R], R], AppTask[P, R]):  # type: ignore[misc]
+class TypedAppTask[**P, R](_CallOrStart[P, Planned[R], R], AppTask[P, R]):  # type: ignore[misc]
     """An app's task whose function has the parameters `P` and returns `R`."""
 
-class TypedTask(_Call[P, Planned[R], R], Task[P, R]):  # type: ignore[misc]
+class TypedTask[**P, R](_Call[P, Planned[R], R], Task[P, R]):  # type: ignore[misc]
     """A task whose function has the parameters `P` and returns `R`."""
 
-class AsyncFlow(_CallOrStart[P, Planned[R], R], FlowFunction):
+class AsyncFlow[**P, R](_CallOrStart[P, Planned[R], R], FlowFunction):
     """An `async def` flow that has the parameters `P` and returns `R`."""
 
-class DagFlow(_CallOrStart[P, Any, Any], FlowFunction):
+class DagFlow[**P](_CallOrStart[P, Any, Any], FlowFunction):
     """A `def` flow that has the parameters `P`."""
 
 # No type can remove a `ctx` that is not the first parameter, so these protocols recognize such functions, whose calls

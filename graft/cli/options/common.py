@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
 from graft.cli.options.runs import StepName, Utf8String
 from graft.errors import UsageError
 from graft.use_cases.flows.loading import ALLOW_OUTSIDE
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 
 class SingleUseOption(click.Option):
@@ -31,12 +29,12 @@ class SingleUseOption(click.Option):
         return values[0] if values else None
 
 
-def node_option(*names: str, help: str) -> Callable[[F], F]:
+def node_option[F: Callable[..., Any]](*names: str, help: str) -> Callable[[F], F]:
     """Add an option that takes one step."""
     return click.option(*names, cls=SingleUseOption, type=StepName(), metavar="NODE", help=help)
 
 
-def reason_option(place: str = "the run's history") -> Callable[[F], F]:
+def reason_option[F: Callable[..., Any]](place: str = "the run's history") -> Callable[[F], F]:
     """Add `--reason`, passed to the command as `reason`."""
     return click.option(
         "--reason",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import wraps
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import click
 from attrs import evolve
@@ -17,8 +17,6 @@ from graft.use_cases.connections.current_namespace import NAMESPACE_VARIABLE
 from graft.use_cases.connections.location import DEFAULT_DATA_DIRECTORY, Location, LocationArguments
 
 FROM_ENVIRONMENT = "this address comes from GRAFT_SERVER; run `unset GRAFT_SERVER` to work locally"
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 
 def _check_not_empty(_ctx: click.Context, _param: click.Parameter, data: str) -> str:

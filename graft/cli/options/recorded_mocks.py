@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import shlex
+from collections.abc import Callable
+from typing import Any
 
 import click
 
 from graft.api.protocol import RunReader
-from graft.cli.options.location import F, add_options, location_options
+from graft.cli.options.location import add_options, location_options
 from graft.errors import UsageError
 from graft.statuses import FINAL
 from graft.use_cases.connections.location import Location
@@ -20,7 +22,7 @@ _OPTIONS = (
 )
 
 
-def recording_options(command: F) -> F:
+def recording_options[F: Callable[..., Any]](command: F) -> F:
     """Add --from, --save-mocks and --mocks, and the options that locate the run."""
     return add_options(command, *_OPTIONS, location_options)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import click
 
@@ -12,14 +12,14 @@ from graft.cli.options.times import parse_when
 from graft.cli.render.terminal import note
 from graft.platform.wall_clock import now_ms
 
-F = TypeVar("F", bound=Callable[..., Any])
-
 PROGRESS_SECONDS: Final = 2.0
 
 STOPPED_AT_HINT: Final = "delayed runs count as possibly started, unless --stopped-at says when the old cluster stopped"
 
 
-def stopped_at_option(envvar: str, default: str = "By default, all delayed runs are suspect.") -> Callable[[F], F]:
+def stopped_at_option[F: Callable[..., Any]](
+    envvar: str, default: str = "By default, all delayed runs are suspect."
+) -> Callable[[F], F]:
     """Add --stopped-at. The command gets Unix time in milliseconds, or 0 if the option is omitted."""
     return click.option(
         "--stopped-at",

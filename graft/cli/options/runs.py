@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from graft.api.json_records import walk_steps
 from graft.api.repairs import STALE_VARIABLE
-from graft.cli.options.location import F, add_options
+from graft.cli.options.location import add_options
 from graft.errors import GraftError
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.use_cases.connections.data_directory import require_data_directory
@@ -79,12 +79,12 @@ force_option = click.option(
 )
 
 
-def run_argument(*, required: bool = True) -> Callable[[F], F]:
+def run_argument[F: Callable[..., Any]](*, required: bool = True) -> Callable[[F], F]:
     """Add the RUN argument, passed as `run`."""
     return click.argument("run", metavar="RUN" if required else "[RUN]", required=required, type=RunName())
 
 
-def runs_argument(*, required: bool = True) -> Callable[[F], F]:
+def runs_argument[F: Callable[..., Any]](*, required: bool = True) -> Callable[[F], F]:
     """Add the RUN arguments, passed as `runs`."""
     metavar = "RUN..." if required else "[RUN...]"
     return click.argument("runs", metavar=metavar, nargs=-1, required=required, type=RunName())
@@ -98,13 +98,13 @@ stale_option = click.option(
 )
 
 
-def continuing_options(command: F) -> F:
+def continuing_options[F: Callable[..., Any]](command: F) -> F:
     """Add --plan, --no-wait and --json to a command that continues a run."""
     plan = click.option("--plan", "plan_only", is_flag=True, help="Print what would happen without doing it.")
     return plan(waiting_options(command))
 
 
-def waiting_options(command: F) -> F:
+def waiting_options[F: Callable[..., Any]](command: F) -> F:
     """Add --no-wait and --json to a command that may continue a run in this process."""
     return add_options(
         command,

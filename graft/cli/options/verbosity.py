@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import wraps
 from typing import Any, cast
 
 import click
 import msgspec
 
-from graft.cli.options.location import F, add_options
+from graft.cli.options.location import add_options
 from graft.cli.render.terminal import is_terminal, note
 from graft.errors import UsageError
 
@@ -36,7 +36,7 @@ class Verbosity(msgspec.Struct, frozen=True):
             note(line)
 
 
-def verbosity_options(command: F) -> F:
+def verbosity_options[F: Callable[..., Any]](command: F) -> F:
     """Add `-q`, `-v` and `--logs`, passed as `verbosity`. A flow's parameters take priority over `--quiet`."""
 
     @wraps(command)

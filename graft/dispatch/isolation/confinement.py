@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import partial
 from math import inf
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 from attrs import Factory, define
@@ -33,7 +33,6 @@ from graft.worker.hosts.environment import HostUser, resolve_user
 from graft.worker.logs.store import safe_name
 from graft.worker.settings import LOCAL, HostSettings
 
-T = TypeVar("T")
 SWEEP_SECONDS: Final = 60.0
 THREADS_PER_USER: Final = 8
 WORKER_USER_HINT: Final = (
@@ -79,7 +78,7 @@ class _Account:
     started_at: dict[tuple[StepKey, int], float] = Factory(dict)  # of unsettled local attempts
     threads: trio.CapacityLimiter = Factory(lambda: trio.CapacityLimiter(THREADS_PER_USER))
 
-    async def call(self, function: Callable[..., T], argument: object) -> T:
+    async def call[T](self, function: Callable[..., T], argument: object) -> T:
         return await trio.to_thread.run_sync(function, argument, limiter=self.threads, abandon_on_cancel=True)
 
 

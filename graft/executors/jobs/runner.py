@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 import trio
@@ -38,7 +38,6 @@ from graft.worker.hosts import wire
 from graft.worker.hosts.pool import HostedWorker
 from graft.worker.processes.supervisor_client import SupervisorClient
 
-T = TypeVar("T")
 MAX_SESSIONS: Final = 3
 CONNECT_SECONDS: Final = 60.0  # how long the store may be unavailable before the step starts
 REPORT_SECONDS: Final = 3600.0  # and afterwards, when giving up would waste the step's work
@@ -172,7 +171,7 @@ class Runner:
                         await trio.to_thread.run_sync(job.store.put, progress_name(job.owner, job.key), data)
                         sent = note
 
-    async def _before_step(self, function: Callable[[], T]) -> T:
+    async def _before_step[T](self, function: Callable[[], T]) -> T:
         """Call a function that uses the store, and abandon it if the runner is terminated."""
         with trio.CancelScope() as scope:
             self._interrupt = scope.cancel
@@ -205,7 +204,7 @@ class Runner:
         report = replace(report, took_ms=round((time.monotonic() - job.started_at) * 1000))
         self._retry(partial(job.store.put, layout.outcome_name(job.owner, job.key), encode(report)))
 
-    def _retry(self, function: Callable[[], T], seconds: float = REPORT_SECONDS) -> T:
+    def _retry[T](self, function: Callable[[], T], seconds: float = REPORT_SECONDS) -> T:
         deadline, delay = time.monotonic() + seconds, 0.1
         while True:
             try:

@@ -13,7 +13,7 @@ import shutil
 from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 from attrs import evolve
@@ -46,7 +46,6 @@ _IMPOSSIBLE: Final = re.compile(
 )
 _PRECEDENCE: Final = ("running", "pending", "unknown", "finished")
 
-T = TypeVar("T")
 
 MAX_SUBMISSIONS: Final = 4  # concurrent `sbatch` commands
 VARIABLES: Final = ("HOME", "LANG", "LD_LIBRARY_PATH", "LOGNAME", "PATH", "SLURM_CONF", "SLURM_CONF_SERVER", "USER")
@@ -207,7 +206,7 @@ class SlurmExecutor:
             raise (Unavailable if is_transient else _Refused)(message)
         return result.stdout.decode(errors="replace")
 
-    async def _on_disk(self, function: Callable[..., T], *arguments: object) -> T:
+    async def _on_disk[T](self, function: Callable[..., T], *arguments: object) -> T:
         try:
             return await trio.to_thread.run_sync(function, *arguments, abandon_on_cancel=True)
         except OSError as error:

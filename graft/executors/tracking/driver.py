@@ -6,7 +6,7 @@ import json
 from collections.abc import AsyncGenerator, Awaitable, Callable, Container, Mapping
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 import trio
 from attrs import Factory, define, frozen
@@ -17,8 +17,6 @@ from graft.executors.tracking import records
 from graft.executors.tracking.core import MAX_POLL_SECONDS, TICK_SECONDS, TrackerCore
 from graft.executors.tracking.records import Inspect, Inspected, Remove, TrackerConfig, Verdict
 from graft.plan.error_types import JOB_FAILED, JOB_REJECTED
-
-T = TypeVar("T")
 
 VERDICT_PREFIX: Final = b"graft-verdict:"
 MAX_LISTINGS: Final = 8  # a larger batch lists the owner's whole directory instead
@@ -33,7 +31,7 @@ STORE_THREADS: Final = 8
 class BlockingCall(Protocol):
     """A way to run a blocking function, such as in a thread."""
 
-    def __call__(self, function: Callable[..., T], /, *args: Any) -> Awaitable[T]: ...
+    def __call__[T](self, function: Callable[..., T], /, *args: Any) -> Awaitable[T]: ...
 
 
 @frozen
@@ -228,7 +226,7 @@ class Tracker:
             self.release(key)
         return orphans
 
-    async def retry(self, operation: Callable[[], Awaitable[T]]) -> T:
+    async def retry[T](self, operation: Callable[[], Awaitable[T]]) -> T:
         """Call `operation` with backoff until it stops raising `Unavailable`, for up to `confirm_seconds`."""
         deadline, delay = trio.current_time() + self._config.confirm_seconds, TICK_SECONDS
         while True:

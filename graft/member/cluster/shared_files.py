@@ -15,7 +15,7 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
 from logging import INFO, WARNING
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -33,8 +33,6 @@ MAX_REJECTIONS: Final = 3  # new credentials may take a moment to become valid
 PROBE_SECONDS: Final = 10.0  # between probes, and until a silent store counts as unavailable
 CLIENT_WAIT_SECONDS: Final = 3.0  # of an outage; shorter than the client's timeout, so that it gets the reason
 EMPTY_HASH: Final = hashlib.sha256().hexdigest()
-
-T = TypeVar("T")
 
 
 class SharedFiles:
@@ -180,7 +178,7 @@ class SharedFiles:
         except Rejected:
             return  # no quorum; retry on the next pass
 
-    async def _in_thread(self, work: Callable[[], T]) -> T:
+    async def _in_thread[T](self, work: Callable[[], T]) -> T:
         return await trio.to_thread.run_sync(work, abandon_on_cancel=True, limiter=self._limiter)
 
     def _report(self, problem: StorageError | None) -> None:

@@ -13,7 +13,7 @@ import math
 from collections.abc import Callable, Iterable, Sequence
 from contextvars import copy_context
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import outcome
 import trio
@@ -63,7 +63,6 @@ SYNC_SECONDS = Histogram(
 )
 BATCH_ENTRIES = Histogram("graft_turn_entries", "Entries per log write batch.", (0, 1, 4, 16, 64, 256, 1024, 4096))
 
-T = TypeVar("T")
 
 STANDALONE_CONFIG: Final = raft.Config(
     id="standalone",  # replaced with the member's
@@ -351,7 +350,7 @@ class RaftDriver:
         self._replica.post(event)
         self._wakeup.set()
 
-    async def read(self, query: Callable[[], T], *, lease: bool = False, patient: bool = False) -> T:
+    async def read[T](self, query: Callable[[], T], *, lease: bool = False, patient: bool = False) -> T:
         """Run `query` as a linearizable read and return its result. See `StateRead`. Raises Rejected."""
         future = _Future[outcome.Outcome[T]]()
         read = StateRead(partial(outcome.capture, query), future.set_result, future.set_error, lease, patient)

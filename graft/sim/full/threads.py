@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextvars import copy_context
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import outcome
 import trio
@@ -17,8 +17,6 @@ import trio
 from graft.interfaces import WriteBatch
 from graft.sim.heap import MICRO, Heap
 from graft.sim.rng import SplitMix
-
-T = TypeVar("T")
 
 START_US: Final = 60  # mean thread start latency
 MAX_START_US: Final = 50 * START_US
@@ -53,7 +51,7 @@ class SimulatedThreads:
         self._job.landing.append(then)
         return True
 
-    def start_soon(
+    def start_soon[T](
         self, call: Callable[[], T], deliver: Callable[[outcome.Outcome[T]], object], name: str | None = None
     ) -> None:
         previous, self._job = self._job, _Job()
@@ -70,7 +68,7 @@ class SimulatedThreads:
             land()
         deliver()
 
-    async def run_sync(
+    async def run_sync[T](
         self,
         call: Callable[..., T],
         *args: Any,

@@ -12,6 +12,7 @@ import trio
 from hypercorn.app_wrappers import ASGIWrapper
 from hypercorn.config import Config
 from hypercorn.protocol.h11 import H11Protocol
+from hypercorn.protocol.http_stream import HTTPStream
 from hypercorn.trio.tcp_server import TCPServer
 from hypercorn.trio.worker_context import WorkerContext
 from starlette.types import ASGIApp
@@ -65,13 +66,14 @@ def _config(limits: HttpLimits) -> Config:
 
 class _Connection(TCPServer):
     async def _read_data(self) -> None:
-        self.protocol.protocol.__class__ = _PlainProtocol  # `run` has just created it, and offers no other hook
+        protocol = self.protocol.protocol
+        protocol.__class__ = _PlainProtocol  # `run` has just created it, and offers no other hook
         await super()._read_data()
         await self.context.terminated.set()  # closes the connection after the current response
         # Hypercorn takes the end of the input for a half-close, so a silent stream of events would outlive its client.
         # Any other response is still sent.
-        if isinstance(self.protocol.protocol, H11Protocol) and (stream := self.protocol.protocol.stream):
-            await stream.app_put({"type": "http.disconnect"})
+        if isinstance(protocol, H11Protocol) and isinstance(protocol.stream, HTTPStream):
+            await protocol.stream.app_put({"type": "http.disconnect"})
 
 
 class _PlainProtocol(H11Protocol):

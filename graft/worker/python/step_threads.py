@@ -8,9 +8,6 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 class StepThreads:
@@ -27,7 +24,7 @@ class StepThreads:
     def is_running(self) -> bool:
         return bool(self._thread_ids)
 
-    def call(self, function: Callable[[], T]) -> T:
+    def call[T](self, function: Callable[[], T]) -> T:
         """Call `function` in this thread, which `stop` can interrupt meanwhile."""
         thread_id = threading.get_ident()
         try:

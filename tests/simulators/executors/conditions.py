@@ -4,15 +4,13 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import trio
 
 from graft.executors.interface import Unavailable
 from graft.sim.rng import stream
 from tests.support.traces import RetainingTrace
-
-T = TypeVar("T")
 
 RATES: Final = {
     # per request
@@ -66,7 +64,7 @@ class Conditions:
         """Draw a duration from a wide range of scales."""
         return self.rng.choice(SCALES) * self.rng.random()
 
-    async def request(self, server: str, function: Callable[..., T], /, *args: Any) -> T:
+    async def request[T](self, server: str, function: Callable[..., T], /, *args: Any) -> T:
         """Call a function of the `engine` or the `store` across the network."""
         await trio.sleep(self.delay() if self.injects("stalled_request", server) else self.rng.random() / 200)
         if trio.current_time() >= self.down_until[server] and self.injects(f"{server}_outage"):

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from itertools import count
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import trio
 from attrs import Factory, define
@@ -15,8 +15,6 @@ from graft.executors.interface import Job, JobRejected, JobStatus, Unavailable
 from graft.executors.layout import DUPLICATE_EXIT_CODE, claim_name, outcome_name, request_name
 from graft.plan.error_types import PREEMPTED, UNSCHEDULABLE
 from tests.simulators.executors.conditions import Conditions, Violation
-
-T = TypeVar("T")
 
 
 class SimulatedJobStore:
@@ -121,7 +119,7 @@ class SimulatedExecutor:
         self._conditions.log("engine", "creates", job.key, id)
         self._nursery.start_soon(self._supervise, process)
 
-    async def _request(self, name: str, function: Callable[..., T], *args: Any) -> T:
+    async def _request[T](self, name: str, function: Callable[..., T], *args: Any) -> T:
         self.requests[name] += 1
         if self._conditions.injects("engine_restart"):
             self.restart()
@@ -209,7 +207,7 @@ class SimulatedExecutor:
         await trio.sleep(conditions.rng.random() * min(1, job.options["seconds"]))  # the interpreter shuts down
         return 0
 
-    async def _retry(self, function: Callable[..., T], *args: Any) -> T:
+    async def _retry[T](self, function: Callable[..., T], *args: Any) -> T:
         while True:
             try:
                 return await self._conditions.request("store", function, *args)

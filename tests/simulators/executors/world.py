@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import trio
 import trio.testing
@@ -27,8 +27,6 @@ from graft.sim.trace import Record
 from graft.utilities.exception_groups import first_error
 from tests.simulators.executors.conditions import RATES, SCALES, Conditions, Violation
 from tests.simulators.executors.engine import SimulatedExecutor, SimulatedJobStore
-
-T = TypeVar("T")
 
 OWNER: Final = "sim"
 MAX_WORKERS: Final = 5
@@ -128,7 +126,7 @@ class World:
             self._check(key, verdict)
 
     async def _work(self, epoch: int, scope: trio.CancelScope) -> None:
-        async def call(function: Callable[..., T], /, *args: Any) -> T:
+        async def call[T](function: Callable[..., T], /, *args: Any) -> T:
             await trio.sleep_until(self._resumes_at.get(epoch, 0))
             return await self._conditions.request("store", function, *args)
 

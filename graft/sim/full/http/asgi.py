@@ -11,12 +11,11 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import copy_context
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import unquote, urlsplit
 
 from graft.sim.full.http.messages import DEFAULT_PORTS, FRAMING, Request, Response, Unanswered, header_text
 
-T = TypeVar("T")
 Message = dict[str, Any]
 
 TIMEOUT_SECONDS: Final = 30  # in real time
@@ -45,7 +44,7 @@ class AppServer:
                     self._run(self._notify("shutdown"))
                 self._thread.submit(self._runner.close).result()
 
-    def _run(self, work: Coroutine[Any, Any, T]) -> T:
+    def _run[T](self, work: Coroutine[Any, Any, T]) -> T:
         limited = asyncio.wait_for(work, TIMEOUT_SECONDS)
         try:
             return self._thread.submit(lambda: self._runner.run(limited, context=copy_context())).result()
