@@ -92,6 +92,7 @@ effect = "once"
 
 [nodes.last]
 needs = ["send", "refund"]
+join = "none_failed"
 run = "test -e stop || { touch stop; sleep 20; }"
 
 [nodes.close]

@@ -51,6 +51,7 @@ value = "${ flaky.error.type }"
 
 [nodes.group]
 needs = ["first", "squares", "fallback"]
+join = "none_failed"
 
 [nodes.group.nodes.nap]
 when = "${ params.mode == 'sleeping' }"
