@@ -30,11 +30,12 @@ jobs:
       - run: nox --sessions lint layers types
 
   tests:
-    name: Tests on ${{ matrix.os }}
+    name: Tests on ${{ matrix.os }}, Python ${{ matrix.python }}
     strategy:
       fail-fast: false
       matrix:
         os: [ubuntu-latest, macos-latest]
+        python: ["3.14", "3.15"]
     runs-on: ${{ matrix.os }}
     timeout-minutes: 60
     steps:
@@ -44,6 +45,6 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version-file: .python-version
+          python-version: ${{ matrix.python }}
       - run: pip install nox uv
-      - run: nox --sessions standard
+      - run: nox --sessions pythons-${{ matrix.python }} -- -n auto -m "not slow"

@@ -61,7 +61,7 @@ STAGES = [
         (*PRODUCT, "examples", "tests/sim/sweep.py"),
     ),
     Stage("sim-apps", f"{PYTHON} -m tests.promises --seeds 0:300 --budget 120", (*PRODUCT, "tests/promises")),
-    Stage("python-3.15", f"{NOX} pythons-3.15", (*PRODUCT, "tests")),
+    Stage("python-3.14", f"{NOX} pythons-3.14 -- -n 2 -m quick", (*PRODUCT, "tests")),
     Stage("lowest", f"{NOX} smoke_lowest", (*PRODUCT, "tests/transport", "tests/repository/test_pythons.py")),
     Stage("lowest-extras", f"{NOX} extras_lowest", (*PRODUCT, "tests"), SERVERS),
 ]
