@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import subprocess
 from collections.abc import Mapping
 from pathlib import Path
 from textwrap import dedent
@@ -112,9 +114,33 @@ GIT_READS = [
 
 
 @pytest.mark.parametrize("script", GIT_CHANGES + GIT_READS)
-def test_the_checkout_of_a_job_that_changes_the_repository_is_a_todo(script: str) -> None:
-    steps = [{"uses": "actions/checkout@v4"}, {"run": script}]
-    assert ('"todo"' in import_workflow({"jobs": {"a": {"steps": steps}}}, "ci").text()) == (script in GIT_CHANGES)
+def test_a_job_that_changes_the_repository_gets_a_clone_or_a_todo(script: str) -> None:
+    def text(**keys: object) -> str:
+        steps = [{"uses": "actions/checkout@v4"}, {"run": "make"}, {"run": script, **keys}]
+        return import_workflow({"jobs": {"a": {"steps": steps}}}, "ci").text()
+
+    assert ('cd "$clone"' in text()) == (script in GIT_CHANGES and "--global" not in script)
+    assert ('"todo"' in text()) == (script in GIT_CHANGES and "--global" in script)
+    assert ('"todo"' in text(env={"TOKEN": "x"})) == (script in GIT_CHANGES)
+
+
+def test_each_attempt_of_a_job_that_changes_the_repository_has_a_fresh_clone(tmp_path: Path) -> None:
+    steps = [{"run": "echo fresh > data; exit 0"}, {"run": "git add data\ngit commit -m update || exit 0\ngit push"}]
+    draft = import_workflow({"jobs": {"a": {"steps": [{"uses": "actions/checkout@v4"}, *steps]}}}, "ci")
+    identity = {f"GIT_{role}_{key}": "test" for role in ("AUTHOR", "COMMITTER") for key in ("NAME", "EMAIL")}
+
+    def run(script: str) -> int:
+        environment = {**os.environ, **identity, "GRAFT_SCRATCH": str(tmp_path), "GIT_CONFIG_GLOBAL": os.devnull}
+        return subprocess.run(["bash", "-ec", script], cwd=tmp_path / "own", env=environment, check=False).returncode
+
+    (tmp_path / "own").mkdir()
+    run("git init --bare ../origin; git clone ../origin .; git commit --allow-empty -m first; git push")
+    run("ln -s $(type -P false) ../origin/hooks/pre-receive")
+    job = draft.document["nodes"]["a"]["run"]
+    assert run(job) != 0
+    run("rm ../origin/hooks/pre-receive")
+    assert run(job) == 0
+    assert run("test ! -e data; git -C ../origin show HEAD:data") == 0
 
 
 def test_a_change_of_the_users_git_settings_has_its_own_advice() -> None:

@@ -79,9 +79,18 @@ _UNSUPPORTED_JOB_KEYS: Final = {
 _RUNNER_VARIABLE: Final = re.compile(r"\$\{?((?:GITHUB|RUNNER)_\w++)(?!:?[-+=])")
 """Matches GitHub-only variables used without a default."""
 _INCOMPLETE: Final = f"{MARK}: this step is not fully translated. Complete it, then remove this line"
+_FRESH_CLONE: Final = (
+    'clone=$(mktemp -d "$GRAFT_SCRATCH/repo.XXXXXX")',
+    'git clone "$(git remote get-url origin)" "$clone"',
+    'cd "$clone"',
+)
 _CLONE_HINT: Final = (
-    'Replace this step with `git clone "$(git remote get-url origin)" "$GRAFT_SCRATCH/repo"`, start the later ones '
-    'with `cd "$GRAFT_SCRATCH/repo"`, and remove any `--global` from `git config`'
+    f"Replace the job's steps with one that starts with `{'; '.join(_FRESH_CLONE)}`, so that a retry gets a fresh "
+    "clone too, and remove any `--global` from `git config`"
+)
+_CLONE_NOTE: Final = (
+    "this job changes its repository, so it runs as one step in a fresh clone of `origin`. "
+    "Confirm that it should work on the default branch, and push if it does"
 )
 _GLOBAL_CONFIG: Final = (
     "`git config --global` would change your own Git settings. Delete this step, and start those that use Git with "
@@ -455,7 +464,27 @@ class _Importer:
                 scope.steps[step["id"]] = name
                 if "on_failure" in nodes[name]:
                     scope.tolerated.add(step["id"])
-        return nodes
+        return self._in_fresh_clone(nodes, scope) if problem else nodes
+
+    def _in_fresh_clone(self, nodes: dict[str, Table], scope: _Scope) -> dict[str, Table]:
+        """Join the scripts behind the `checkout` todo into one step, if they differ in nothing else.
+
+        A retry repeats only the step that failed, whereas GitHub repeats the job from a new checkout.
+        """
+        steps = list(nodes.values())[1:]
+        settings = [{key: step[key] for key in step.keys() - {"needs", "doc", "run"}} for step in steps]
+        is_plain = settings[0].keys() <= {"env", "shell"} and not self._is_python(steps[0])
+        if not is_plain or "cwd" in self._defaults or any(other != settings[0] for other in settings):
+            return nodes
+        if any("--global" in step["run"] for step in steps):
+            return nodes
+        inner = (*scope.table, "nodes")
+        notes = (note for note in self._draft.notes if note[0] != (*inner, "checkout"))
+        self._draft.notes = [((*inner, "steps") if at[: len(inner)] == inner else at, text) for at, text in notes]
+        self._draft.add_note((*inner, "steps"), _CLONE_NOTE)
+        # In a subshell, `exit`, `cd` and variables end with their step, as on GitHub.
+        scripts = (f"(\n{step['run'].rstrip()}\n)" for step in steps)
+        return {"steps": {"run": "\n".join((*_FRESH_CLONE, *scripts)) + "\n", **dict(sorted(settings[0].items()))}}
 
     def _flag_services(self, services: Any, scope: _Scope) -> None:
         """Flag a job's containers. Without them, its commands could reach a real server on the same port."""
