@@ -32,6 +32,7 @@ from graft.worker.cache.digests import trust_digests_of
 from graft.worker.cache.footprint_recorder import FootprintRecorder, has_footprint, note_undone_files
 from graft.worker.failures import AttemptLost, StepDeferred, StepFailure, StepSkipped, UnstorableResult
 from graft.worker.files.file_clock import file_clock_ns
+from graft.worker.files.namesakes import check_namesakes, note_python_step
 from graft.worker.files.step_periods import record_period
 from graft.worker.files.written_paths import written_paths
 from graft.worker.heartbeat import ProgressNote
@@ -205,6 +206,8 @@ class Worker:
                 outcome = attempt.file_watch.conclude(outcome)
             if since_ns:
                 record_period(attempt.assignment, self._resources.output_locks, since_ns)
+                if attempt.footprint is not None and isinstance(assignment.node.action, PythonAction):
+                    note_python_step(assignment, since_ns)
                 if assignment.undoes_key:
                     await note_undone_files(attempt)
             # The attempt's scope has ended, so no cancellation discards the outcome. Its files are still locked.
@@ -250,6 +253,8 @@ class Worker:
                     from graft.worker.files.missing_files import check_start
 
                     await check_start(attempt)
+                if attempt.footprint is not None and kind is not PythonAction:
+                    await check_namesakes(attempt)
 
                 attempt.start_timeout()
                 # A cache key covers the current files, so it does not describe an earlier version of the code.

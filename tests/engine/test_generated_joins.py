@@ -15,7 +15,7 @@ from graft.errors import InvalidFlow
 from graft.expressions.budget import Strictness
 from graft.plan import ErrorRecord
 from graft.plan.joins import JOINS
-from graft.statuses import FINAL, LOST_RACE
+from graft.statuses import FINAL, ITEM_EXPIRED, LOST_RACE, NO_ANSWER
 from graft_dsl import compile_text
 from graft_dsl.checks.reachability import PresenceAnalysis
 from graft_dsl.toml.writer import to_toml
@@ -42,6 +42,7 @@ class Spec:
     when: bool | None = None
     handler: str = ""
     is_handler: bool = False
+    is_mapped: bool = False  # an approval of one item, which expires
 
 
 def generate(rng):
@@ -70,6 +71,14 @@ def generate(rng):
     return specs
 
 
+def map_approvals(specs, rng):
+    """Turn some expiring approvals into maps. Only the result of a map shows that an item has expired."""
+    for spec in specs.values():
+        is_read_by_status = any(other.reads.get(spec.name) == "status" for other in specs.values())
+        if (spec.kind, spec.fate) == ("approval", "expired") and not is_read_by_status:
+            spec.is_mapped = rng.random() < 0.5
+
+
 def source_of(specs):
     nodes = {}
     for spec in specs.values():
@@ -84,6 +93,8 @@ def source_of(specs):
             node["when"] = " and ".join(["run.id != ''", *tests])
         if spec.kind == "task" and spec.fate != "skipped":
             del node["skip_on"]
+        if spec.is_mapped:
+            node["for_each"] = ["only"]
         if spec.needs:
             node |= {"needs": spec.needs, "join": spec.join}
         if spec.handler:
@@ -109,15 +120,19 @@ def drive(plan, specs, rng, *, is_strict):
         event = rng.choice([*driven.decides, *driven.attempts, *waits])
         if not isinstance(event, tuple):
             spec = specs[names[event.key[2]]] if event.key[2] != NONE else None
-            if spec is None:
+            if event.key[1]:
+                driven.decide(event, "wait")
+            elif spec is None:
                 driven.decide(event, "outputs", data=b"{}")
             elif spec.when is False:
                 ended[spec.name] = "skipped"
                 driven.decide(event, "skip", reason="`when` said no: x")
+            elif spec.is_mapped:
+                driven.items(event, 1)
             else:
                 driven.decide(event, "go" if spec.kind == "task" else "wait")
             continue
-        spec = specs[names[event[2]]]
+        spec = specs[driven.engine.state.node_of(steps[event]).name]
         ended.setdefault(spec.name, spec.fate)
         if steps[event].status == "cancelling":
             driven.settle(event, "cancelled")
@@ -138,7 +153,7 @@ def drive(plan, specs, rng, *, is_strict):
         assert status in FINAL
         if reason == LOST_RACE:
             ended[name] = "lost"
-        elif reason == "nobody answered in time":
+        elif reason in (NO_ANSWER, ITEM_EXPIRED):
             ended[name] = "expired"
         ended.setdefault(name, "blocked")
     return ended
@@ -199,7 +214,8 @@ class Oracle:
         spec = self.specs[name]
         if spec.is_handler:
             return any(self.handler_of(other) == name for other in self.specs)
-        ends = [self.ended[need] for need in spec.needs]
+        results = {need for need in spec.reads if self.specs[need].is_mapped and self.ended[need] == "expired"}
+        ends = ["succeeded" if need in results else self.ended[need] for need in spec.needs]
         has_failed = any(end in FAILURES for end in ends)
         match spec.join:
             case _ if not ends:
@@ -236,6 +252,8 @@ def check(seed, *, is_strict):
     """Check one flow, and return the cases that it has covered."""
     rng = random.Random(seed)
     specs = generate(rng)
+    if is_strict:
+        map_approvals(specs, random.Random(seed))
     source = source_of(specs)
     try:
         # Its approvals need not hold anything back.
@@ -256,7 +274,8 @@ def check(seed, *, is_strict):
             for origin in oracle.origins(name):
                 yield ended[origin], "is blocked" if ended[name] == "blocked" else "runs"
     if not {"cancelled", "lost"} & set(ended.values()):
-        check_compiler(compiled.declared, ended)
+        maps = {name: "succeeded" for name, spec in specs.items() if spec.is_mapped and ended[name] == "expired"}
+        check_compiler(compiled.declared, ended | maps)
 
 
 @pytest.mark.parametrize("count", [200, pytest.param(10_000, marks=pytest.mark.release)])

@@ -41,6 +41,7 @@ from graft.worker.cache.digests import DIGESTS, fresh_digests
 from graft.worker.cache.file_references import FileReference, normalize, with_write_ahead_log
 from graft.worker.cache.footprints import (
     MISSING,
+    OWN_LOG,
     FileUse,
     code_digest,
     content_digest,
@@ -90,7 +91,7 @@ class _Comparison:
         self._decode = cache(lambda data: decode_footprint(data) or ())
         # The items of a map mostly name the same files.
         self._digest = cache(self._read_digest)
-        self._files = cache(lambda reference: list(reference.files()))
+        self._files = cache(self._list_files)
         self._edits = cache(self._find_edits)
         self._changed_module = cache(self._find_changed_module)
         # The steps that have left a digest in a file, by the file and the digest.
@@ -109,7 +110,7 @@ class _Comparison:
                     self._writers[content].append((step, record))
                     if not use.is_guess:
                         certain.add(content)
-        self._written = {path for path, digest in certain if digest != MISSING}
+        self._written = {path for path, digest in certain if digest not in (MISSING, OWN_LOG)}
         self._guessed = {path for path, digest in self._writers.keys() - certain if digest == self._digest(path)}
         self._removed = {path for path, digest in self._writers if digest == MISSING}
         changes: dict[str, FileChange] = {}
@@ -119,6 +120,10 @@ class _Comparison:
                 if found:
                     changes[step] = min(found, key=self._precedence)
         return list(changes.values())
+
+    def _list_files(self, reference: FileReference) -> list[str]:
+        """Return the files of a reference, without the logs of the commands that have executed the run."""
+        return [file for file in reference.files() if (file, OWN_LOG) not in self._writers]
 
     def _precedence(self, change: FileChange) -> tuple[bool, bool, str, bool, str]:
         """Return the key by which the most telling of a step's changes sorts first."""
@@ -132,7 +137,7 @@ class _Comparison:
         """Yield the differences between a step's footprint and the files. See `footprints` for the kinds of entry."""
         directory = self._directory(record)
         footprint = self._decode(record.footprint)
-        listed = {use.path(directory) for use in footprint if use.kind not in ("listing", "tree")}
+        listed = {use.path(directory) for use in footprint if use.kind not in ("listing", "tree", "names")}
         written = {use.path(directory) for use in footprint if use.is_written and not use.is_guess}
 
         for use in footprint:
@@ -141,13 +146,16 @@ class _Comparison:
             if use.kind == "write" or (use.kind in ("read", "script") and path not in written):
                 if self._has_changed(record, use, path, listed):
                     yield self._file_change(step, record, use, path)
+            elif use.kind == "name":
+                if not (os.path.lexists(path) or self._later_writer(record, path)):
+                    yield self._file_change(step, record, use, path)
             elif use.kind == "listing":
                 if (file := self._find_new_input(use.reference(directory), listed)) is not None:
                     yield self._change(step, record, use, file, "has appeared")
             elif use.kind == "outputs":
                 if (file := self._find_foreign_output(record, use.reference(directory))) is not None:
                     yield self._change(step, record, FileUse("write", b""), file, "has appeared", is_inconclusive=True)
-            elif use.kind == "tree":
+            elif use.kind in ("tree", "names"):
                 reference = use.reference(directory)
                 if self._has_tree_changed(record, reference, use):
                     is_inconclusive = not self._files(reference) or any(map(reference.covers, self._guessed))
@@ -213,6 +221,7 @@ class _Comparison:
             for file, time in times
             if time >= first_start
             and file not in self._written
+            and (file, OWN_LOG) not in self._writers
             and not any(start - CLOCK_TICK_MS <= time <= end for start, end in busy)
         ]
 
@@ -404,7 +413,8 @@ class _Comparison:
             return self._any_reruns(removers) and (is_named or (not digest and self._has_next_step(record)))
         if digest:
             with suppress(OSError):
-                if tree_digest(reference, {file: DIGESTS.digest(file, self._abandoned) for file in files}) == digest:
+                hashes = {file: "" if use.kind == "names" else DIGESTS.digest(file, self._abandoned) for file in files}
+                if tree_digest(reference, hashes) == digest:
                     return False
             if any(map(reference.covers, self._guessed)) or not (removers or any(map(reference.covers, self._written))):
                 return True

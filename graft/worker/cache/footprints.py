@@ -8,11 +8,13 @@ kind        meaning
 ==========  =====================================================================================================
 `read`      The step found this content in the file.
 `script`    Likewise, and it ran the file.
+`name`      The step only listed the file, with a plain `ls`.
 `write`     The step left this content in the file.
 `alter`     The step appended to the file or removed it. This only accounts for a change, and is never checked.
 `listing`   The name or pattern matched no files but those that the footprint lists.
 `outputs`   The `output_path` matched the step's own files, and any that were there before.
 `tree`      One digest for a name or pattern with too many files to list. It is empty if they are too large to hash.
+`names`     Likewise for a plain `ls`. The digest covers only the names.
 `function`  The code of a Python task: the module `name`, the target `pattern`, and the project modules it imports.
 `project`   A cached step had a gap in its observation, so it may have read any file of the project.
 `observed`  Any other dependency of a cached function. For its name, see `graft.worker.cache.dependencies`.
@@ -40,6 +42,9 @@ MISSING: Final = digest_of(False)
 
 UNSTABLE: Final = b"?"
 """The digest of an input that changed while the step ran. It matches no content."""
+
+OWN_LOG: Final = b"log"
+"""The digest in an `alter` entry for a log of the command that ran the step, which later commands cannot recognize."""
 
 
 class FileUse(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):

@@ -11,6 +11,7 @@ from typing import Final
 import msgspec
 
 from graft.errors import UsageError
+from graft.platform import own_logs
 from graft.platform.launcher import python_command
 from graft.version import __version__
 
@@ -55,7 +56,10 @@ class CallerEnvironment(msgspec.Struct, frozen=True):
         # A host adds a flow's directory when it loads the flow, unless the user has put it on the path.
         needed = {str(Path(__file__).parents[3]), *os.environ.get("PYTHONPATH", "").split(os.pathsep)}
         path = tuple(os.fsencode(entry) for entry in sys.path if entry in needed or not is_flow_directory(entry))
-        return cls(dict(os.environb), os.fsencode(sys.executable), path, directory, umask, __version__, os.getpid())
+        variables = dict(os.environb)
+        if logs := own_logs.own_logs():
+            variables[os.fsencode(own_logs.VARIABLE)] = os.fsencode("\n".join(sorted(logs)))
+        return cls(variables, os.fsencode(sys.executable), path, directory, umask, __version__, os.getpid())
 
     def encode(self) -> bytes:
         return msgspec.msgpack.encode(self)

@@ -67,3 +67,39 @@ def test_different_directories_are_reported_before_the_run_starts(graft, write, 
     assert "`cd flows && graft run flow.toml`" in warning
     monkeypatch.chdir("flows")
     assert not graft("run", "flow.toml", "--dry-run").err
+
+
+PUBLISH = """
+    from pathlib import Path
+    from graft import flow, shell, task
+
+    @task
+    def write_report() -> None:
+        Path("%s").write_text("today")
+
+    @flow
+    def publish():
+        shell("cp report.txt ../published", name="upload").after(write_report())
+"""
+
+
+def test_a_command_parks_before_it_uses_the_namesake_of_a_python_steps_file(graft, write):
+    write("flows/publishing.py", PUBLISH % "report.txt")
+    write("flows/report.txt", "yesterday")
+    result = graft("run", "flows/publishing.py", "--id", "r")
+    assert result.code == 3
+    assert f"a Python step wrote {Path('report.txt').absolute()}" in result.err
+    assert graft("retry", "r").code == 3
+    assert not Path("published").exists()
+
+    write("flows/report.txt", "today")
+    assert graft("retry", "r").code == 0
+    assert Path("published").read_text() == "today"
+
+
+@pytest.mark.parametrize(("written", "own"), [("other.txt", "yesterday"), ("report.txt", "today")])
+def test_a_namesake_that_the_run_has_not_written_or_that_is_equal_stops_no_command(graft, write, written, own):
+    write("flows/publishing.py", PUBLISH % written)
+    write("flows/report.txt", own)
+    write("report.txt", "unrelated")
+    assert graft("run", "flows/publishing.py").code == 0
