@@ -345,6 +345,7 @@ def fresh_seeds(session: nox.Session) -> None:
     session.run("python", "-m", "tests.reuse.spread", "--fresh", "--budget", "120")
     session.run("python", "-m", "tests.reuse.busy", "--fresh", "--budget", "120")
     session.run("python", "-m", "tests.promises", "--fresh", "--budget", "120")
+    session.run("python", "-m", "tests.rates", "--fresh", "--budget", "120")
     session.run("python", "-m", "tests.retries", "--fresh", "--budget", "120")
     session.run("pytest", "-n", "2", "-m", "hypothesis", "tests", env={"HYPOTHESIS_PROFILE": "fresh"})
 

@@ -268,6 +268,8 @@ class WorkerSession:
             outcome = lifecycle.lost(NO_WORKER, "its worker was still stopping an earlier attempt")
             self.send(wire.Settled(start.number, outcome))
             return
+        if assignment.node.concurrency is not None:
+            self.send(app_wire.Log(start.number, b""))
         self._attempts[start.number] = attempt
         state.running[attempt.identity] = attempt
         state.ended.pop(attempt.identity, None)

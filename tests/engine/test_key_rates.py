@@ -8,7 +8,9 @@ from graft.engine.backlog import rows
 from graft.engine.commands import RULES, PauseQueue, StartRun
 from graft.engine.records import DAY_MS
 from graft.engine.replay_rules import GATE_RULES
-from graft.plan import Concurrency, DeclaredPool, ErrorRecord, Retry, decode, encode
+from graft.engine.scheduler.gates import TOO_LATE
+from graft.plan import Block, Concurrency, DeclaredPool, ErrorRecord, Node, Plan, Retry, decode, encode
+from graft.plan.actions import GroupAction
 from graft.plan.apps import NO_WORKER, app_base
 from graft.plan.pools import NO_LIMIT
 from tests.engine import test_backlog
@@ -157,6 +159,7 @@ def test_a_full_pool_does_not_hold_up_the_key():
 
 def test_a_run_outside_an_app_needs_no_worker():
     cluster = EngineHarness()
+    cluster.register()
     cluster.start(limited("dag"))
     assert cluster.engine.state.runs[1].status == "running"
 
@@ -239,6 +242,29 @@ def test_a_start_that_reached_no_worker_costs_no_interval():
     first, _ = shop.fill(2)
     shop.settle((first, 0, 0), "lost", ErrorRecord(NO_WORKER, "it left"))
     assert begun(shop) == [first]
+
+
+def test_a_once_step_that_its_member_returns_waits_for_the_next_start():
+    cluster = EngineHarness()
+    cluster.register()
+    cluster.start(flow(task("work", concurrency=FIVE, effect="once")))
+    cluster.settle((1, 0, 0), "lost", TOO_LATE)
+    cluster.timers(199)
+    assert not cluster.attempts
+    cluster.timers(1)
+    assert cluster.attempts[1, 0, 0].attempt == 1
+
+
+def test_a_step_without_attempts_passes_the_gate_when_it_opens_its_scope():
+    inner = Block("group", "inner", (task("work"),))
+    outer = Block("flow", "flow", (Node("inner", GroupAction(1), concurrency=FIVE),))
+    shop = Shop(Plan("flow", (outer, inner)))
+    runs = shop.fill(12)
+    shop.sleep(1000)
+    shop.connect(100)
+    for count in range(1, 13):
+        assert begun(shop) == runs[:count]
+        shop.sleep(200)
 
 
 # Changes of rate

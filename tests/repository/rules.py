@@ -29,7 +29,8 @@ MAY_SLEEP = (
     "tests/chaos/",
     "tests/compatibility/async_project/",
     "tests/promises/",  # Its clock is virtual.
-    "tests/retries/",  # So is this one's.
+    "tests/rates/",  # So is this one's.
+    "tests/retries/",  # And this one's.
     "tests/simulators/",  # And theirs.
     "tests/use_cases/cooperation/flows.py",
     "tests/support/waiting.py",

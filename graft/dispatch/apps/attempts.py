@@ -32,6 +32,8 @@ class AppAttempt(SentAttempt):
         self.worker: AttemptHolder | None = None
         self.custody: Custody | None = None  # set if its worker can reclaim it
         self.is_exclusive = False  # see `graft.engine.reclaims.is_exclusive`
+        self.gate = ""  # its concurrency key, if it has passed the gate of that
+        self.quota = 0  # how many starts of that key a worker may leave unconfirmed
         self.may_start = assignment.node.effect != "once"  # or else, once its worker's claim is committed
         self.uploaded: set[str] = set()  # the hashes of the files that its worker has supplied
 

@@ -26,12 +26,16 @@ from graft.engine.scheduler import idle_gates, queue_timeout
 from graft.engine.scheduler.concurrency_keys import Owner, line_name, owner_of
 from graft.engine.scheduler.key_limits import policy_of
 from graft.engine.state import State
-from graft.plan.apps import release_key, release_of
+from graft.plan import ErrorRecord
+from graft.plan.apps import NO_WORKER, release_key, release_of
 from graft.plan.pools import Rate, interval_us, render_rate
 from graft.statuses import KEY_WAIT
 
 BATCH_US: Final = 50_000
 """A rate with a shorter interval may start this much of its quota at once, since timers are not that precise."""
+
+TOO_LATE: Final = ErrorRecord(NO_WORKER, "it reached its member too late for the rate of its key")
+"""The loss with which a member returns an attempt to the gate (`graft.engine.driver.late_starts`)."""
 
 
 def rate_of(s: State, owner: Run | Step) -> Rate | None:
@@ -331,7 +335,7 @@ def place_again(s: State, step: Step, *, has_reached_worker: bool) -> None:
         return
     if not step.attempt:
         step.passage = None  # It is no retry, so it passes the gate under any policy.
-    if not has_reached_worker and passage.token == step.token and rate_of(s, step) is not None:
+    if not has_reached_worker and step.passed_rate is not None and rate_of(s, step) is not None:
         gate = _edit(s, step)
         if gate.started_us == passage.started_us:
             gate.started_us -= interval_us(gate.rate)
