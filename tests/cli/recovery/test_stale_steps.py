@@ -90,7 +90,7 @@ def test_a_deleted_output_counts_only_if_a_remaining_step_names_it(graft, write,
     assert graft("retry", "r").code == code
 
 
-@pytest.mark.parametrize(("command", "names_directory"), [("ls data", True), ("cat data/*", False)])
+@pytest.mark.parametrize(("command", "names_directory"), [("find data -type f", True), ("cat data/*", False)])
 def test_the_refusal_says_if_a_step_names_only_the_directory(graft, write, command, names_directory):
     write("flow.toml", f"nodes.a.run = '{command}'\nnodes.b = {{ needs = ['a'], run = 'grep fixed data/b' }}")
     os.mkdir("data")
