@@ -351,6 +351,8 @@ class TreeBuilder:
         return self.record_span(("dict", *children), start, end)
 
     def comprehension(self, node: ast.ListComp | ast.GeneratorExp | ast.DictComp, start: int, end: int) -> Tree:
+        if isinstance(node, ast.DictComp) and not isinstance(node.value, ast.expr):  # `{**row for …}` has no value
+            return self.problem("GR103", "`**` unpacking is not supported", start, end)
         before = len(self.scopes)
         generators = tuple(map(self.generator, node.generators))
         elements = (node.key, node.value) if isinstance(node, ast.DictComp) else (node.elt,)
