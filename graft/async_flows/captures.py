@@ -24,7 +24,7 @@ import attrs
 import msgspec
 
 from graft.async_flows.loop import FlowLoop
-from graft.plan.python_types import is_model
+from graft.plan.python_types import FROZENDICT, is_model
 from graft.values.defaults import default_fields, fields_of
 
 _SCALARS: Final = (type(None), str, bytes, int, float, Decimal, date, timedelta, Enum, UUID, PurePath)
@@ -36,7 +36,7 @@ def captured_values(function: object, loop: FlowLoop) -> dict[str, Any]:
     """Return the immutable parts of a closure's inputs by name."""
     inputs = _inputs(function)
     plain = {name: value for name, value in inputs.items() if _is_plain(value)}
-    parts = {name: _immutable_part(value, ()) for name, value in inputs.items() if name not in plain}
+    parts = {name: _immutable_part(value, (), loop) for name, value in inputs.items() if name not in plain}
     parts = {name: part for name, part in parts.items() if part is not _MUTABLE}
     if parts and loop.follows_version_3():
         return plain | parts
@@ -76,7 +76,7 @@ def _is_plain(value: object) -> bool:
     return isinstance(value, _SCALARS)
 
 
-def _immutable_part(value: Any, ancestors: tuple[int, ...]) -> object:
+def _immutable_part(value: Any, ancestors: tuple[int, ...], loop: FlowLoop) -> object:
     """Return a value as tuples, frozen sets and scalars, or `_MUTABLE` if nothing of it counts."""
     if isinstance(value, _SCALARS + _SCALARS_OF_VERSION_3) or _is_plain(value):
         return value
@@ -84,13 +84,16 @@ def _immutable_part(value: Any, ancestors: tuple[int, ...]) -> object:
         return _MUTABLE
     ancestors = (*ancestors, id(value))
     if isinstance(value, (tuple, frozenset)):
-        items = tuple(_immutable_part(item, ancestors) for item in value)
+        items = tuple(_immutable_part(item, ancestors, loop) for item in value)
         if all(item is _MUTABLE for item in items):
             return _MUTABLE
         return items if isinstance(value, tuple) else frozenset(items)
+    if type(value) is FROZENDICT and loop.follows_version_4():
+        return frozenset(tuple(_immutable_part(part, ancestors, loop) for part in entry) for entry in value.items())
     if not _is_frozen(type(value)):
         return _MUTABLE
-    fields = ((name, _immutable_part(getattr(value, name, None), ancestors)) for name in _identifying_fields(value))
+    names = _identifying_fields(value)
+    fields = ((name, _immutable_part(getattr(value, name, None), ancestors, loop)) for name in names)
     return type(value).__name__, frozenset(field for field in fields if field[1] is not _MUTABLE)
 
 

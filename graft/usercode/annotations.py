@@ -21,7 +21,7 @@ from typing import Any, Literal, Union
 import attrs
 import msgspec
 
-from graft.plan.python_types import field_annotations, is_model, unwrap_annotation
+from graft.plan.python_types import DICTS, field_annotations, is_model, unwrap_annotation
 from graft.plan.types import one_of, optional
 from graft.usercode.secret import Secret
 from graft.utilities.type_hints import field_hints
@@ -47,7 +47,7 @@ _SCALARS: dict[Any, Any] = {
     pathlib.Path: "string",
     Secret: "string",
     pathlib.PurePath: "string",
-    dict: "record",
+    **dict.fromkeys(DICTS, "record"),
     list: ("list", "any"),
     tuple: ("list", "any"),
     set: ("list", "any"),
@@ -63,7 +63,7 @@ _LISTS = (
     collections.abc.Collection,
     collections.abc.Set,
 )
-_MAPPINGS = (dict, collections.abc.Mapping, collections.abc.MutableMapping)
+_MAPPINGS = (*DICTS, collections.abc.Mapping, collections.abc.MutableMapping)
 
 _Usage = Literal["argument", "result", "form"]
 

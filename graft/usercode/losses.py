@@ -9,7 +9,7 @@ from enum import Enum, EnumType
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
-from graft.plan.python_types import class_kind, field_annotations, is_model, is_zoned, unwrap_annotation
+from graft.plan.python_types import DICTS, class_kind, field_annotations, is_model, is_zoned, unwrap_annotation
 from graft.usercode.structuring import UNIONS, bound_annotations
 from graft.values.classes import qualified_name
 from graft.values.hints import ALWAYS_EXACT, SCALARS, is_lossy
@@ -117,7 +117,7 @@ class _Slot:
         if (match := self._matches[cls]) is None:
             return []
         member, is_certain, slots = match
-        is_lost = not is_certain or (_loses_keys(value, member) if cls is dict else is_lossy(value))
+        is_lost = not is_certain or (_loses_keys(value, member) if cls in DICTS else is_lossy(value))
         losses = [Loss("", value, self._is_untyped)] if is_lost else []
         if not (is_lost and self._is_untyped):  # Without an annotation, the loss of the whole covers its parts.
             has_fields = cls is tuple or field_annotations(cls) is not None or typing.is_typeddict(member)
@@ -214,7 +214,7 @@ def _loses_keys(table: dict[Any, Any], member: Any) -> bool:
 def _parts(value: Any) -> Any:
     if isinstance(value, Enum):
         return ()
-    if isinstance(value, dict):
+    if isinstance(value, DICTS):
         return value.items()
     if isinstance(value, (list, tuple, set, frozenset)):
         return enumerate(value)

@@ -24,6 +24,7 @@ import attrs
 import msgspec
 
 from graft.plan.python_types import (
+    DICTS,
     annotated_type,
     class_kind,
     field_annotations,
@@ -166,10 +167,8 @@ class Structurer:
             # msgspec converts only the keys here. The values are replaced by None, since they may need a descent.
             keys = _msgspec_converter(types.GenericAlias(dict, (args[0], None)))(dict.fromkeys(value))
             keys = map(unwrap_annotation(args[0]), value) if _is_path(args[0]) else keys
-            return {
-                key: self.convert(args[1], part, f"{location}[...]")
-                for key, part in zip(keys, value.values(), strict=True)
-            }
+            parts = (self.convert(args[1], part, f"{location}[...]") for part in value.values())
+            return (cls if cls in DICTS else dict)(zip(keys, parts, strict=True))
         if type(value) is list and kind in ("list", "set", "namedtuple"):
             if fields:
                 hints = tuple(fields.values())

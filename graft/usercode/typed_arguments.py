@@ -18,7 +18,7 @@ from typing import Any
 import msgspec
 
 from graft.plan.defaults import CHANGED
-from graft.plan.python_types import annotated_type, class_kind, field_annotations, is_model, unwrap_annotation
+from graft.plan.python_types import DICTS, annotated_type, class_kind, field_annotations, is_model, unwrap_annotation
 from graft.plan.tags import HINT, PARAM, Body, describe, has_tags, json_form, tag_body, tags_in, view, without_hints
 from graft.usercode.losses import (
     accepting_member,
@@ -177,7 +177,7 @@ class TypedStructurer(Structurer):
         if body["codec"] == "dict" and isinstance(cls, type) and class_kind(cls) == "dict" and len(args) == 2:
             keys = view(value) if args[0] is str else [self.convert(args[0], key, location) for key, _ in body["state"]]
             parts = [self.convert(args[1], part, f"{location}[...]") for _, part in body["state"]]
-            return dict(zip(keys, parts, strict=True))
+            return (cls if cls in DICTS else dict)(zip(keys, parts, strict=True))
 
         # A container whose items have annotations is not decoded whole, because each item may need converting.
         has_item_types = args and isinstance(cls, type) and class_kind(cls) in ("list", "set")

@@ -18,7 +18,16 @@ from typing import Any, BinaryIO, Final, cast
 import msgspec
 
 from graft.plan.calls import HISTORY_VERSION
-from graft.plan.python_types import ITERATED, SECRET_RULE, Placeholder, ValuePath, field_values, is_array
+from graft.plan.python_types import (
+    DICTS,
+    ITERATED,
+    SECRET_RULE,
+    Placeholder,
+    ValuePath,
+    field_values,
+    is_array,
+    is_lazy_text,
+)
 from graft.plan.tags import MAX_ARRAY_ITEMS, TAG, Body, make_tag, tag_body, view, wrap
 from graft.values.class_descriptions import description_of, loss_of
 from graft.values.classes import class_name, class_reference, instance_phrase, sent_with
@@ -56,11 +65,13 @@ def tags_at(stored: Any, path: ValuePath) -> Iterator[Body]:
 
 
 def string_form(value: Any) -> str:
-    """Encode a path or a subclass of `str`, whose JSON forms msgspec does not know. Raises TypeError for any other."""
+    """Encode a path, lazy text or a subclass of `str`, which msgspec does not know. Raises TypeError for any other."""
     if isinstance(value, PurePath):
         return str(value)
     if isinstance(value, str) and is_subclass_without_codec(value):
         return str.__str__(value)
+    if is_lazy_text(value):
+        return str.__str__(str(value))
     raise TypeError(class_name(type(value)))
 
 
@@ -102,7 +113,7 @@ def has_part(value: Any, predicate: Callable[[Any], bool]) -> bool:
             continue
         if predicate(part):
             return True
-        if isinstance(part, dict):
+        if isinstance(part, DICTS):
             pending += part.values()
         elif isinstance(part, (list, tuple, set, frozenset)):
             pending += part
@@ -208,6 +219,8 @@ class Encoder:
             if cls is not dict:
                 if self._is_converted(value):
                     return self._converted(value)
+                if is_lazy_text(value):
+                    return string_form(value)
                 return self.substitute(value, self._tagged(value))
             if all(type(key) is str for key in value):
                 return wrap(dict(zip(value, map(self.exact, value.values(), value, strict=False), strict=True)))

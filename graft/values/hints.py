@@ -26,7 +26,7 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
-from graft.plan.python_types import field_annotations
+from graft.plan.python_types import DICTS, field_annotations
 from graft.plan.tags import HINT, make_tag, tag_body
 from graft.values.classes import class_name, class_reference, instance_phrase
 from graft.values.encoding import Encoder, string_form
@@ -45,7 +45,7 @@ def is_json(value: Any) -> bool:
     if type(value) in SCALARS:
         return True
     try:
-        marshal.dumps(value)  # rejects subclasses, which may compare equal
+        marshal.dumps(value, 4)  # rejects subclasses and `frozendict`, which may compare equal
         return bool(msgspec.json.decode(msgspec.json.encode(value)) == value)
     except ValueError, TypeError, RecursionError:
         return False
@@ -79,7 +79,7 @@ def _is_lossy_class(cls: type) -> bool:
 
 def is_easily_lost(value: Any) -> bool:
     """Return whether a value always gets a hint, since its consumers may be unknown, as for a cached result."""
-    if type(value) is dict:
+    if type(value) in DICTS:
         return not all(type(key) is str for key in value)
     return _is_derived_record(value.__class__) or is_lossy(value)
 

@@ -15,7 +15,7 @@ import msgspec
 from graft.errors import InvalidParams
 from graft.plan.calls import MAX_SENT_DEPTH
 from graft.plan.nesting import nests_deeper
-from graft.plan.python_types import field_values
+from graft.plan.python_types import field_values, is_lazy_text
 from graft.values.subclasses import as_built_in, is_subclass_without_codec
 
 
@@ -62,6 +62,8 @@ def _plain(value: Any) -> Any:
 def _unwrap(value: Any) -> Any:
     if isinstance(value, str) and is_subclass_without_codec(value):
         return as_built_in(value)
+    if is_lazy_text(value):
+        return as_built_in(str(value))
     if isinstance(value, os.PathLike):
         return os.fspath(value)
     if isinstance(value, datetime):  # a subclass, such as `pandas.Timestamp`

@@ -14,6 +14,7 @@ import attrs
 import msgspec
 
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
+from graft.plan.python_types import DICTS
 from graft.plan.tags import escape_json, for_validation
 from graft.plan.types import problems
 from graft.values.classes import instance_phrase
@@ -277,7 +278,7 @@ def _find(
 
 def _children(value: Any) -> list[tuple[str, Any]] | None:
     """Return the path suffix and value of each child, or None if `value` is not a container."""
-    if isinstance(value, dict):
+    if isinstance(value, DICTS):
         return [(f".{key}" if isinstance(key, str) else f"[{key!r}]", item) for key, item in value.items()]
     if isinstance(value, (list, tuple, set, frozenset)):
         return [(f"[{index}]", item) for index, item in enumerate(value)]

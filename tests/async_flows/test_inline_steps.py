@@ -15,6 +15,7 @@ import pytest
 import graft
 from graft import Retry, flow, signal
 from graft.engine.driver import activations
+from graft.plan.python_types import FROZENDICT
 from tests.async_flows.sites import ALSO_IN_CI, eviction, local, probe, site, steady_clock  # noqa: F401
 from tests.async_flows.tasks import Declined, echo, revert
 from tests.support.waiting import until
@@ -188,6 +189,8 @@ CLOSURES = {
     "tuple": lambda n: closure_over((Fraction(n), object()), n),
     "method": lambda n: Order(n).label,
 }
+if FROZENDICT:
+    CLOSURES["frozendict"] = lambda n: closure_over(FROZENDICT(id=n, rows=[]), n)
 
 
 @flow
@@ -210,6 +213,12 @@ async def replay_labels(site, numbers):
 
 async def test_closures_over_frozen_records_keep_their_results_in_another_order(local):
     assert await replay_labels(local, [2, 1]) == []
+
+
+@pytest.mark.skipif(FROZENDICT is None, reason="needs `frozendict`")
+async def test_a_history_of_version_3_does_not_compare_frozendicts(local, monkeypatch):
+    monkeypatch.setattr("graft.engine.calls.HISTORY_VERSION", 3)
+    assert await replay_labels(local, [2, 1]) == ["frozendict"] * 2
 
 
 async def test_an_older_history_does_not_compare_frozen_records(local, monkeypatch):

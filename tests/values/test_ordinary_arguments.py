@@ -1,21 +1,28 @@
 """Params and results that need no annotation or codec: an optional param, and subclasses of the JSON types."""
 
+import builtins
 import dataclasses
 import enum
+from collections.abc import Mapping
+from datetime import date
+from pathlib import Path
 
 import pytest
+from django.utils.functional import lazy
 from django.utils.safestring import mark_safe
 
 import graft
 from graft import flow, task
 from graft.testing import Signal, play
-from graft.values import Decoder, Encoder
+from graft.values import CodecError, Decoder, Encoder
 from tests.async_flows.sites import local, steady_clock  # noqa: F401
 
 # ruff: noqa: F811
 
 site = graft.App("ordinary-arguments")
 HTML = "<p>Hello</p>"
+LAZY_HTML = lazy(lambda: HTML, str)()  # as from `gettext_lazy`
+Frozen = getattr(builtins, "frozendict", dict)
 
 
 class Serialized(dict): ...
@@ -128,3 +135,66 @@ def test_a_subclass_that_a_validator_creates_is_kept():
     contact = {"email": "ada@example.com"}
     assert play(receives_a_contact, answers=[Signal("contact", contact)]).result() == "example.com"
     assert play(takes_a_contact, params={"contact": contact}, real=True).result() == "example.com"
+
+
+@task
+def label() -> dict:
+    return {"label": LAZY_HTML}
+
+
+@site.task
+def show_alone(value) -> str:
+    return show.function(value)
+
+
+@site.flow
+async def translated(html: str):
+    return [await show(value) for value in (html, LAZY_HTML, (await label())["label"])]
+
+
+@site.flow
+def translated_dag(html: str):
+    return [show(value) for value in (html, LAZY_HTML, label()["label"])]
+
+
+def test_lazy_text_is_stored_as_text():
+    with site.testing():
+        assert show_alone.enqueue(LAZY_HTML).result() == f"str {HTML}"
+        for function in (translated, translated_dag):
+            assert graft.run(function, {"html": LAZY_HTML}) == [f"str {HTML}"] * 3
+    with pytest.raises(CodecError):
+        Encoder(None).exact(lazy(lambda: [1], list)())
+
+
+TABLES = [Frozen(a=1), Frozen({1: date(2027, 1, 9)}), [Frozen(a=Frozen(b=float("inf")))]]
+PATHS = Frozen(a=Path("a"))
+
+
+@task
+def table(index: int):
+    return [*TABLES, PATHS][index]
+
+
+@task
+def show_annotated(plain: Frozen, keyed: Mapping[int, date], paths: Frozen[str, Path]) -> str:
+    return repr([plain, keyed, paths])
+
+
+@site.flow
+async def tables(given: Frozen[str, int]):
+    values = [given, *TABLES]
+    return [repr(given), *[repr(await table(index)) for index in range(3)]], [await show(value) for value in values]
+
+
+@site.flow
+def tables_dag():
+    return show_annotated(table(0), table(1), table(3))
+
+
+@pytest.mark.skipif(Frozen is dict, reason="needs `frozendict`")
+def test_a_frozendict_keeps_its_type():
+    values = [TABLES[0], *TABLES]
+    with site.testing():
+        assert show_alone.enqueue(TABLES[1]).result() == show.function(TABLES[1])
+        assert graft.run(tables, {"given": TABLES[0]}) == (list(map(repr, values)), list(map(show.function, values)))
+        assert graft.run(tables_dag) == repr([*TABLES[:2], PATHS])

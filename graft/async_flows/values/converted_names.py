@@ -12,7 +12,7 @@ from collections.abc import Container, Iterable, Iterator
 from enum import Enum
 
 from graft.plan.calls import MAX_NAMES, MAX_TEXT
-from graft.plan.python_types import field_values
+from graft.plan.python_types import DICTS, field_values
 
 
 class ConvertedNames:
@@ -53,7 +53,7 @@ def _names_in(value: object, restored: Container[int]) -> Iterator[tuple[str, st
         cls = type(part).__qualname__
         if isinstance(part, Enum):
             yield f"{cls}({part.value!r})", "|".join(sorted(str(part.name).split("|")))
-        elif isinstance(part, dict):
+        elif isinstance(part, DICTS):
             pending += [*part, *part.values()]
         elif isinstance(part, (list, tuple, set, frozenset)):
             pending += part
