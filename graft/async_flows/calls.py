@@ -7,6 +7,7 @@ awaitable that starts it (`steps`).
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from string.templatelib import Template
 from typing import Any, Final, NoReturn
 
 from graft.async_flows.current import running_loop
@@ -19,8 +20,11 @@ from graft.async_flows.steps import Step, prepare_call
 from graft_dsl.grammar.names import sanitize_name
 from graft_dsl.python.methods import method_refusal, needs_instance
 from graft_dsl.python.recording import MAY_CHANGE
+from graft_dsl.python.references import Misuse
+from graft_dsl.python.shell_templates import expand_command
 from graft_dsl.python.snapshots import snapshot
 from graft_dsl.python.steps import FlowFile, FlowFunction, Planned, Task
+from graft_dsl.python.verbs import shell
 
 # The step options that an async flow does not have, and their alternatives.
 _PYTHON_INSTEAD: Final = {
@@ -60,6 +64,11 @@ def call_flow(flow: FlowFunction | FlowFile, args: tuple[Any, ...], kwargs: dict
 
 def call_builtin(verb: Callable[..., Planned[Any]], name: str, payload: Any, keys: dict[str, Any]) -> Step:
     """Create the step that `verb(payload, **keys)` would declare in a `def` flow."""
+    if verb is shell and isinstance(payload, Template):
+        try:
+            payload, keys = expand_command(payload, keys)
+        except Misuse as error:
+            refuse_options(str(error), error.suggestion or "")
     options = {key.rstrip("_"): value for key, value in keys.items()}
     return create_step(StepSpec(name, BuiltIn(verb, snapshot(payload)), options))
 

@@ -9,7 +9,8 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
-_HERE_DOCUMENT: Final = re.compile(r"""<<-?[ \t]*(['"\\]?)([A-Za-z_][\w-]*)""")
+from graft_dsl.grammar.interpreters import script_contexts
+
 _COMMAND_START: Final = re.compile(r"(?:\A|(?<!\\)\n|[;&|(`]|\b(?:if|then|else|do))[ \t]*\Z")
 _BACKGROUND: Final = re.compile(r"(?<![&<>|;])&(?![&>])|\bsetsid\b|--daemon")
 _HARMLESS: Final = re.compile(r"\s*(?:(?:echo|printf|true|false|exit|test|sleep|\[)(?:\s[^>]*)?)?")
@@ -37,7 +38,6 @@ _GIT_READS: Final = {
     "worktree": r" list\b",
 }
 """The commands that change a repository unless their arguments match."""
-_CLOSERS: Final = {"'": "'", '"': '"', "#": "\n", "(": ")"}
 
 
 class GitCall(NamedTuple):
@@ -46,49 +46,20 @@ class GitCall(NamedTuple):
     directory: str  # empty if it may be the one in which the script starts
 
 
-def _contexts(script: str) -> list[str]:
-    """Return the context of each position and of the end: `(` for code, a quote, `#`, `<<` or `<<'`."""
-    contexts: list[str] = []
-    stack = ["("]
-    documents: list[re.Match[str]] = []
-    # `contexts` is also the cursor, so appending to it skips an escaped character or a whole here-document.
-    while (index := len(contexts)) < len(script):
-        char, context = script[index], stack[-1]
-        previous = script[index - 1] if index else "\n"
-        contexts.append(context)
-        if char == "\\" and context in '("':
-            contexts.append("\\")
-        elif char == _CLOSERS[context] and len(stack) > 1:
-            stack.pop()
-        elif context == '"' and previous + char == "$(":
-            stack.append("(")
-        elif context == "(":
-            if char in "'\"(" or (char == "#" and previous.isspace()):
-                stack.append(char)
-            elif previous != "<" and (document := _HERE_DOCUMENT.match(script, index)):
-                documents.append(document)
-        # The body of a here-document starts on the line after its `<<`, and one line may open several.
-        while char == "\n" and documents:
-            quote, word = documents.pop(0).groups()
-            end = re.compile(rf"^\s*{word}$", re.MULTILINE).search(script, len(contexts))
-            contexts += ["<<'" if quote else "<<"] * ((end.end() if end else len(script) + 1) - len(contexts))
-    return [*contexts, stack[-1]][: len(script) + 1]
-
-
 def expansion_problem(before: str) -> str | None:
     """Return why the shell would not expand a variable that follows the text `before`, if it would not."""
     descriptions = {"'": "between single quotes", "<<'": "in a quoted here-document", "\\": "after a backslash"}
-    context = "after `$`" if before.endswith("$") else descriptions.get(_contexts(before)[-1])
+    context = "after `$`" if before.endswith("$") else descriptions.get(script_contexts(before)[-1])
     return context and f"the shell does not expand variables {context}"
 
 
 def is_command_position(before: str) -> bool:
-    return _contexts(before)[-1] == "(" and _COMMAND_START.search(before) is not None
+    return script_contexts(before)[-1] == "(" and _COMMAND_START.search(before) is not None
 
 
 def is_shell_syntax(value: str, before: str) -> bool:
     """Return whether pasting `value` after the text `before` differs from expanding a variable there."""
-    if _contexts(before)[-1] != "(":
+    if script_contexts(before)[-1] != "(":
         return re.search(r'["$`\\]', value) is not None
     if is_command_position(before) and re.match(r"\s*(?:\w+=|time\b)", value):
         return True
@@ -98,7 +69,9 @@ def is_shell_syntax(value: str, before: str) -> bool:
 
 
 def _code(script: str) -> str:
-    return "".join(char if context == "(" else " " for char, context in zip(script, _contexts(script), strict=False))
+    return "".join(
+        char if context == "(" else " " for char, context in zip(script, script_contexts(script), strict=False)
+    )
 
 
 def leaves_background_process(script: str) -> bool:
@@ -114,7 +87,7 @@ def may_write_files(script: str) -> bool:
 def git_calls(script: str) -> list[GitCall]:
     """Return the git commands of a script. Quoted text counts, since `sh -c` may run it."""
     code = "".join(
-        char for char, context in zip(script, _contexts(script), strict=False) if context != "#" or char == "\n"
+        char for char, context in zip(script, script_contexts(script), strict=False) if context != "#" or char == "\n"
     )
     code = _MESSAGE.sub("", code.replace("\\\n", " "))
     return [

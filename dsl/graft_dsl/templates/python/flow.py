@@ -30,5 +30,5 @@ def main(shortest: Annotated[int, Param("the minimum word length", min=1)] = 4):
     """Count the long words of every line."""
     lines = count.map(split(POEM), shortest=shortest, max_parallel=2)
     words = fn.sum(lines.column("words"))
-    shell("report", 'echo "$WORDS long words" | tee report.txt', env={"WORDS": words}, output="none")
+    shell("report", t"echo {words} long words | tee report.txt", output="none")
     return {"lines": lines, "words": words}
