@@ -35,6 +35,7 @@ from graft.usercode.functions import PythonFunction
 from graft.usercode.importer import source_of
 from graft.usercode.node_classes import NodeClass
 from graft.usercode.source_tracking import pinned_source
+from graft.utilities.lazy_imports import is_lazy_import, lazy_path
 
 _LOADS: Final = ("LOAD_GLOBAL", "LOAD_NAME", "LOAD_DEREF", "LOAD_FAST", "STORE_FAST_LOAD_FAST")
 
@@ -243,7 +244,7 @@ class _Scan:
             self._is_dynamic = True
         elif kind is FunctionType:
             self._visit_function(value)
-        elif issubclass(kind, ModuleType):
+        elif issubclass(kind, ModuleType) or is_lazy_import(value):
             self._follow(value, ())
         elif issubclass(kind, type):
             if self._classify(value.__module__, value.__name__):
@@ -291,7 +292,7 @@ class _Scan:
         for name, *attributes in self._enter(_code_names(code, namespace.get("__package__") or "")):
             if name == "globals":
                 self._values += (value for key, value in namespace.items() if not key.startswith("__"))
-            self._follow(cells.get(name, namespace.get(name)), attributes)
+            self._follow(cells.get(name, namespace.get(name)), attributes, name)
 
     def _enter(self, names: CodeNames) -> list[list[str]]:
         """Follow the local imports of some code, and return the other names that it reads."""
@@ -302,9 +303,12 @@ class _Scan:
             self._follow_import(module, attributes)
         return names.outer
 
-    def _follow(self, value: Any, attributes: Sequence[str]) -> None:
+    def _follow(self, value: Any, attributes: Sequence[str], name: str = "") -> None:
         """Visit the object that `attributes` selects from a module, or else `value` as a whole."""
-        if not issubclass(type(value), ModuleType):
+        if is_lazy_import(value):
+            module, *members = lazy_path(value, name)
+            self._follow_import(module, [*members, *attributes])
+        elif not issubclass(type(value), ModuleType):
             self._values.append(value)
         elif _loop_of(value.__name__):
             self._classify(value.__name__, attributes[-1] if attributes else "")
@@ -312,7 +316,7 @@ class _Scan:
             if self._classify(value.__name__):
                 self._values += vars(value).values()
         elif attributes[0] in vars(value):
-            self._follow(vars(value)[attributes[0]], attributes[1:])
+            self._follow(vars(value)[attributes[0]], attributes[1:], attributes[0])
         else:
             self._follow_source(value.__name__, attributes)
 

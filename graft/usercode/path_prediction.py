@@ -31,6 +31,7 @@ from graft.usercode.context import Context
 from graft.usercode.functions import PythonFunction
 from graft.usercode.node_classes import NodeClass
 from graft.usercode.source_tracking import is_project_code
+from graft.utilities.lazy_imports import global_value
 from graft.utilities.type_hints import signature
 
 MAX_DEPTH: Final = 4  # nesting of helper calls
@@ -211,7 +212,9 @@ class _Scope:
                 raise LookupError(name)
             return value
         imported_locally = {"Path": Path, "os": os, "pathlib": sys.modules["pathlib"]}
-        return ChainMap(function.__globals__, vars(builtins), imported_locally)[name]
+        if name in function.__globals__:
+            return global_value(function.__globals__, name)
+        return ChainMap(vars(builtins), imported_locally)[name]
 
     def _operand(self, node: ast.expr) -> Any:
         if not isinstance(value := self.evaluate(node), PLAIN_TYPES):

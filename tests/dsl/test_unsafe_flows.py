@@ -288,3 +288,41 @@ def test_null_must_not_get_into_a_string(tmp_path, text, is_refused):
 )
 def test_a_secret_param_has_at_most_an_empty_default(keys, codes):
     assert errors_of(f"params.key = {{ {keys} }}\nnodes.a.value = 1") == codes
+
+
+FINDERS = """
+@task
+def find(name: str) -> str | None: ...
+@task
+def get(name: str) -> str: ...
+@task
+def untyped(name): ...
+def present(results):
+    return [result for result in results if result is not None]
+"""
+KEEP = "return [x for x in found if x is not None]"
+
+
+@pytest.mark.parametrize(
+    ("body", "is_refused"),
+    [
+        (f"found = [find(name) for name in 'ab']\n{KEEP}", True),
+        (f"found = [get('a'), untyped('b')]\n{KEEP}", True),
+        (f"found = []\nfor name in 'ab': found.append(find(name))\n{KEEP}", True),
+        ("return [x for x in (find(name) for name in 'ab') if x is not None]", True),
+        ("found = {k: find(k) for k in 'ab'}\nreturn {k: x for k, x in found.items() if x is not None}", True),
+        ("return [k for k, x in zip('ab', [find('a'), find('b')]) if x is None]", True),
+        ("for i, x in enumerate([find('a')]):\n    if x is None: get('b')", True),
+        ("found = [find('a')]\nreturn found[0] is None", True),
+        ("return present([find('a'), find('b')])", True),
+        (f"found = [get(name) for name in 'ab']\n{KEEP}", False),
+        (f"found = [find(name) if name == 'a' else None for name in 'ab']\n{KEEP}", False),
+        (f"found = [find('a')]\nfound.append(None)\n{KEEP}", False),
+        (f"found = [find('a')]\nfound.extend([None])\n{KEEP}", False),
+        ("found = {'a': find('a')}\nreturn [k for k in found if k is not None]", False),
+        ("found = [find('a')]\nreturn found if found is not None and isinstance(found, list) else 1", False),
+    ],
+)
+def test_is_none_on_an_optional_result_in_a_collection(tmp_path, body, is_refused):
+    diagnostics = diagnostics_of(write_flow(tmp_path, body, head=FINDERS))
+    assert [(item.code, item.severity) for item in diagnostics] == [("GR602", "error")] * is_refused

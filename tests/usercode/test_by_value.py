@@ -1,6 +1,7 @@
 """Tasks keep their behaviour when they travel by value, and their digests change exactly when they do."""
 
 import os
+import pickle
 import subprocess
 import sys
 import threading
@@ -15,6 +16,7 @@ from graft.usercode.by_value.pickling import store_task
 from graft.usercode.functions import resolve
 from graft.usercode.importer import TargetProblem
 from graft.usercode.signatures import signature_of
+from graft.worker.python.exceptions import to_failure
 
 SCRIPT = """
 from __future__ import annotations
@@ -160,3 +162,11 @@ def test_an_unusable_file_is_reported_and_replaced(tmp_path):
         with pytest.raises(TargetProblem, match=message):
             resolve(target, tmp_path)
     assert resolve(store_task(answer, tmp_path), tmp_path).call({}) == 42
+
+
+def test_a_helper_of_a_script_that_a_pool_cannot_pickle_gets_a_hint(tmp_path):
+    namespace = {"__name__": "__main__"}
+    exec("def square(number): ...", namespace)
+    with pytest.raises(pickle.PicklingError) as caught:
+        pickle.dumps(namespace["square"])
+    assert "move it to a module" in to_failure(caught.value, tmp_path, lambda *_: None).detail

@@ -25,6 +25,7 @@ from typing import Any, Final
 from attrs import evolve
 
 from graft.errors import import_hint
+from graft.utilities.lazy_imports import global_value
 from graft_dsl.python.app_tasks import AppTask
 from graft_dsl.python.documents import Inspection, write_documents
 from graft_dsl.python.locations import WHOLE, Positions, WrittenDocument, WrittenLocation, WrittenProblem
@@ -138,11 +139,12 @@ def build_object(flow: FlowFunction, base: Path, inspection: Inspection) -> dict
 
 def _record_flow(module: ModuleType, name: str, display_name: str) -> Recording:
     """Record the flow `name`, or the module's only root flow."""
+    selected = global_value(vars(module), name)
     functions = {key: candidate for key, candidate in vars(module).items() if isinstance(candidate, FlowFunction)}
     if name:
         if name in functions:
             return functions[name].recorded({})
-        if isinstance(task := vars(module).get(name), AppTask):
+        if isinstance(task := selected, AppTask):
             hint = f"once a worker has registered it, start it by its name: `graft run {task.flow.options()['name']}`"
             hint += f"; to simulate it, use `graft sim MODULE:APP.{task.flow.options()['name']}`"
             raise Misuse(f"{quoted(name)} is a task of an app, not a flow", hint, code="GR604")

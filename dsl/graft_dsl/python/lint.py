@@ -20,7 +20,8 @@ from typing import Any, Final, NamedTuple
 
 from attrs import define, evolve, field
 
-from graft.plan.python_types import ANY, BOOL, NONE, PythonType, annotated_type, either, part_type
+from graft.plan.python_types import ANY, BOOL, NEVER, NONE, PythonType, annotated_type, either, part_type
+from graft.utilities.lazy_imports import global_value
 from graft.utilities.type_hints import signature, type_hints
 from graft_dsl.diagnostics import Severity
 from graft_dsl.python import references
@@ -49,6 +50,9 @@ _NO_STEPS: Final = ("Param", "Retry", "flow", "secret", "task")
 _TRY: Final = async_or("use `step.catch(Error, to=handler)` for `except`, `with finally_():` for `finally`")
 _TYPE_PATTERNS: Final = (ast.MatchClass, ast.MatchMapping, ast.MatchSequence, ast.MatchSingleton)
 _IN_TASK: Final = "move this test into a `@task`"
+_FILTER: Final = "pass all the results to a `@task`, and filter them there"
+_LIST: Final = "list of references"
+_DICT: Final = "dict of references"
 
 
 class LintFinding(NamedTuple):
@@ -74,7 +78,10 @@ def lint_flow_function(function: Callable[..., Any]) -> Iterable[LintFinding]:
 
 @define(eq=False)
 class _Reader:
-    """The walk through one function. `types` has the declared type of each variable that holds a reference."""
+    """The walk through one function.
+
+    `types` has the declared type of each variable that holds a reference, or a collection of nothing but references.
+    """
 
     function: Callable[..., Any]  # supplies the file and the globals
     definition: Definition
@@ -85,6 +92,7 @@ class _Reader:
     nested: dict[str, Definition] = field(factory=dict, init=False)
     bindings: Counter[str] = field(factory=Counter, init=False)
     dependencies: set[str] = field(factory=set, init=False)  # variables used only to order steps
+    loop_variables: set[str] = field(factory=set, init=False)  # those that take the references in a collection
 
     def read(self) -> None:
         for node in ast.walk(self.definition):
@@ -104,9 +112,20 @@ class _Reader:
         match node:
             case ast.Assign([ast.Name(name)], value) | ast.AnnAssign(ast.Name(name), _, ast.expr() as value):
                 self.visit(value)
-                type_ = self.type_of(value)
-                self.types.pop(name, None)
-                self.types |= {name: type_} if type_ else {}
+                # A collection that is assigned twice may hold other values on another path.
+                collection = self.collection_of(value) if self.bindings[name] == 1 else None
+                self.assign(name, self.type_of(value) or collection)
+            case ast.Call(ast.Attribute(ast.Name(name), "append"), [value]) | ast.Assign(
+                [ast.Subscript(ast.Name(name))], value
+            ) if collection := self.collection_of(ast.Name(name)):
+                self.visit(value)
+                self.assign(name, _collection(collection.name, [*collection.args, self.type_of(value)]))
+            case ast.Attribute(ast.Name(name), "extend" | "insert" | "update" | "setdefault"):
+                self.assign(name, self.type_of(node.value) if name in self.types else None)
+            case ast.comprehension(target, source, conditions):
+                self.visit(source)
+                self.bind(target, source)
+                self.visit_all(conditions)
             case ast.Name(name, ast.Store()) | ast.arg(name):
                 self.types.pop(name, None)
             case (
@@ -118,10 +137,51 @@ class _Reader:
                 self.nested |= {node.name: node} if isinstance(node, ast.FunctionDef) else {}
             case ast.If() | ast.For() | ast.While() | ast.Try() | ast.match_case():
                 before = set(self.types)
-                self.visit_all(ast.iter_child_nodes(node))
+                children = list(ast.iter_child_nodes(node))
+                if isinstance(node, ast.For):
+                    children[:2] = [ast.comprehension(node.target, node.iter, [], 0)]
+                self.visit_all(children)
                 self.types = {name: t for name, t in self.types.items() if name in before or self.bindings[name] == 1}
             case _:
                 self.visit_all(ast.iter_child_nodes(node))
+
+    def assign(self, name: str, type_: PythonType | None) -> None:
+        self.types.pop(name, None)
+        self.types |= {name: type_} if type_ else {}
+
+    def bind(self, target: ast.expr, source: ast.expr) -> None:
+        """Assign the variables of a loop."""
+        self.visit(target)
+        match target, source:
+            case ast.Name(name), _:
+                if (collection := self.collection_of(source)) and collection.name == _LIST:
+                    self.assign(name, _item_type(collection))
+                    self.loop_variables.add(name)
+            case ast.Tuple([_, value]), ast.Call(ast.Name("enumerate"), [items, *_]):
+                self.bind(value, items)
+            case ast.Tuple([_, value]), ast.Call(ast.Attribute(table, "items")):
+                self.bind(value, ast.Call(ast.Attribute(table, "values")))
+            case ast.Tuple(targets), ast.Call(ast.Name("zip"), sources):
+                for pair in zip(targets, sources, strict=False):
+                    self.bind(*pair)
+
+    def collection_of(self, node: ast.expr) -> PythonType | None:
+        """Return the type of a list or dict that holds nothing but references, and None for anything else."""
+        match node:
+            case ast.Name(name) if name in self.types and self.types[name].name in (_LIST, _DICT):
+                return self.types[name]
+            case ast.List(items) | ast.Tuple(items) | ast.Dict(_, items):
+                return _collection(_DICT if isinstance(node, ast.Dict) else _LIST, map(self.type_of, items))
+            case ast.ListComp(item, loops) | ast.GeneratorExp(item, loops) | ast.DictComp(_, item, loops):
+                outer = dict(self.types)
+                for loop in loops:
+                    self.bind(loop.target, loop.iter)
+                type_ = self.type_of(item)
+                self.types = outer
+                return _collection(_DICT if isinstance(node, ast.DictComp) else _LIST, [type_])
+            case ast.Call(ast.Attribute(table, "values")) if collection := self.collection_of(table):
+                return _collection(_LIST, collection.args)
+        return None
 
     def check(self, node: ast.AST) -> None:
         match node:
@@ -159,10 +219,18 @@ class _Reader:
             is_possible = bool(type_.names & annotated_type(type(constant)).names)
         else:
             return
-        if self.is_direct(tested) or (is_possible and text not in self.dependencies):
+        if self.is_item(tested):  # A test that no declared value can change is merely redundant.
+            if is_possible or "Any" in type_.names:
+                self.report(_too_early("is", tested, _FILTER), span_of(node), "error")
+        elif self.is_direct(tested) or (is_possible and text not in self.dependencies):
             self.report(_too_early("is", tested, advice), span_of(node), "error")
         elif self.is_helper and "Any" in type_.names and text not in self.dependencies:
             self.report(_too_early("is", tested, advice), span_of(node), "warning")
+
+    def is_item(self, node: ast.expr) -> bool:
+        """Return whether an expression reads from a collection of references."""
+        names = (part for part in ast.walk(node) if isinstance(part, ast.Name))
+        return any(name.id in self.loop_variables or self.collection_of(name) for name in names)
 
     def is_direct(self, node: ast.expr) -> bool:
         """Return whether an expression never holds anything but a reference, so that no test of it is deliberate."""
@@ -171,7 +239,7 @@ class _Reader:
     def follow(self, call: ast.Call) -> None:
         """Read the function that `call` passes references to."""
         function, definition = self.function, self.nested.get(getattr(call.func, "id", ""))
-        positional = list(map(self.type_of, call.args))
+        positional = [self.type_of(arg) or self.collection_of(arg) for arg in call.args]
         named = {keyword.arg: self.type_of(keyword.value) for keyword in call.keywords if keyword.arg}
         if not any((*positional, *named.values())) or any(isinstance(arg, ast.Starred) for arg in call.args):
             return
@@ -195,7 +263,7 @@ class _Reader:
             case ast.Constant(value):
                 return value
             case ast.Name(name) if not self.bindings[name]:
-                return self.function.__globals__.get(name, ...)
+                return global_value(self.function.__globals__, name, ...)
             case ast.Attribute(inner, name):
                 owner = self.constant(inner)
                 return getattr(owner, name, ...) if inspect.ismodule(owner) or inspect.isclass(owner) else ...
@@ -204,6 +272,10 @@ class _Reader:
     def type_of(self, node: ast.expr) -> PythonType | None:
         """Return the declared type of an expression that gives a reference, and None for any other."""
         match node:
+            case ast.Name() if self.collection_of(node):
+                return None
+            case ast.Subscript(inner, ast.Constant() | ast.Name()) if collection := self.collection_of(inner):
+                return _item_type(collection)
             case ast.Name(name):
                 return self.types.get(name, ANY if isinstance(self.constant(node), Reference) else None)
             case ast.Attribute(inner, key) | ast.Subscript(inner, ast.Constant(str() | int() as key)):
@@ -234,6 +306,16 @@ class _Reader:
         return is_planning and ast.unparse(node).rpartition(".")[2] not in _NO_STEPS
 
 
+def _collection(kind: str, items: Iterable[PythonType | None]) -> PythonType | None:
+    types = list(items)
+    return None if None in types else PythonType(kind, (either(filter(None, types)),))
+
+
+def _item_type(collection: PythonType) -> PythonType | None:
+    """Return None for a collection that seems empty, since a helper may have filled it with anything."""
+    return None if collection.args[0] == NEVER else collection.args[0]
+
+
 def _too_early(word: str, tested: ast.expr, advice: str) -> Misuse:
     return Misuse(
         f"`{word}` is evaluated when the flow is compiled, before `{ast.unparse(tested)}` has a value", async_or(advice)
@@ -244,7 +326,7 @@ def find_nondeterministic_calls(function: Callable[..., Any]) -> Iterator[tuple[
     """Yield the source text and position of each nondeterministic call."""
     code = function.__code__
     if _NAMES.isdisjoint(code.co_names) and not any(
-        _is_nondeterministic(function.__globals__.get(name)) for name in code.co_names
+        _is_nondeterministic(global_value(function.__globals__, name)) for name in code.co_names
     ):
         return
     for node in nodes_of(function):
@@ -255,7 +337,7 @@ def find_nondeterministic_calls(function: Callable[..., Any]) -> Iterator[tuple[
 def resolve_name(node: ast.expr, names: dict[str, Any]) -> Any:
     """Resolve a dotted name, following only the attributes of modules and classes."""
     if isinstance(node, ast.Name):
-        return names.get(node.id)
+        return global_value(names, node.id)
     if isinstance(node, ast.Attribute) and isinstance(owner := resolve_name(node.value, names), (ModuleType, type)):
         return getattr(owner, node.attr, None)
     return None

@@ -19,6 +19,7 @@ from types import CellType, CodeType, FunctionType, ModuleType
 from typing import Any, Final
 
 from graft.expressions import Tree
+from graft.utilities.lazy_imports import global_value
 from graft_dsl.python.recording import (
     CallSite,
     RecordedBlock,
@@ -106,7 +107,7 @@ class _ObservedGlobals(dict[str, Any]):
         self._names, self._functions = names, cache(observe)
 
     def __getitem__(self, name: str) -> Any:
-        value = self._names[name]
+        value = global_value(self._names, name, self._names[name])
         if recording.get() is None:  # a task that the flow function defines shares these globals
             return value
         return self._functions(value) if type(value) is FunctionType else observe(value)
@@ -132,7 +133,7 @@ def _reads_variables(function: FunctionType) -> bool:
         if is_internal(current.__globals__):
             continue
         names = global_names(current)
-        values = [current.__globals__.get(name) for name in names]
+        values = [global_value(current.__globals__, name) for name in names]
         has_attribute = not names.isdisjoint(("item", "index"))
         if any(type(value) is ScopeVariable or (has_attribute and _is_graft(value)) for value in values):
             return True

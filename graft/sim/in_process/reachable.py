@@ -8,7 +8,6 @@ task that is looked up by a computed name, or that only a library holds, is not 
 from __future__ import annotations
 
 import functools
-import inspect
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -17,6 +16,7 @@ from types import CodeType, FunctionType, MethodType, ModuleType, SimpleNamespac
 from typing import Any, Final
 
 from graft.usercode.event_loops import CodeNames
+from graft.utilities.lazy_imports import global_value
 
 MAX_ITEMS: Final = 1000  # of one container
 MAX_OBJECTS: Final = 100_000
@@ -108,7 +108,7 @@ class _Search:
         self._names.update(_attribute_names(code))
         names = CodeNames(code, function.__globals__.get("__package__") or "")
         for name, *attributes in names.outer:
-            yield _attribute(cells.get(name, function.__globals__.get(name)), attributes)
+            yield _attribute(cells.get(name, global_value(function.__globals__, name)), attributes)
         for module, *attributes in names.imported:
             yield _attribute(sys.modules.get(module), attributes)
 
@@ -118,7 +118,7 @@ def _attribute(value: Any, path: Sequence[str]) -> Any:
     for name in path:
         if not issubclass(type(value), ModuleType):
             break
-        value = inspect.getattr_static(value, name, None)
+        value = global_value(vars(value), name)
     return value
 
 

@@ -54,6 +54,14 @@ def load_task(target: str, base: Path) -> tuple[Any, list[type]]:
     return callables.get(name, task), last["classes"]
 
 
+def restore_lazy_import(path: list[str]) -> Any:
+    """Return the placeholder of a lazy import, which only the statement can create."""
+    *package, name = path
+    namespace: dict[str, Any] = {}
+    exec(f"lazy from {'.'.join(package)} import {name}" if package else f"lazy import {name}", namespace)
+    return namespace[name]
+
+
 def restore_decorated(cls: Any, function: Any, options: dict[str, Any]) -> Any:
     """Rebuild a task or a flow with its options, which an async flow reads as it runs."""
     return cls.with_options(function, options)

@@ -18,6 +18,7 @@ import typing
 from annotationlib import ForwardRef
 from collections.abc import Mapping
 from contextlib import suppress
+from importlib import import_module
 from pathlib import Path
 from types import CodeType, FunctionType, MemberDescriptorType, ModuleType, SimpleNamespace
 from typing import Any, Final
@@ -28,7 +29,8 @@ from cloudpickle import cloudpickle  # type: ignore[import-untyped]
 from graft.errors import UsageError
 from graft.usercode.by_value import origins
 from graft.usercode.by_value.files import DIRECTORY, Header, target_of, write_task
-from graft.usercode.by_value.loading import restore_code, restore_decorated, restore_lru_cache
+from graft.usercode.by_value.loading import restore_code, restore_decorated, restore_lazy_import, restore_lru_cache
+from graft.utilities.lazy_imports import global_value, is_lazy_import, lazy_path
 from graft.utilities.type_hints import expand_aliases, own_hints
 from graft.values.defaults import fields_of
 from graft.values.registry import registered
@@ -163,6 +165,7 @@ class TaskPickler(cloudpickle.Pickler):  # type: ignore[misc]
         return self._class(value) if isinstance(value, type) else self._function(value)
 
     def _function(self, function: FunctionType) -> Any:
+        _perform_lazy_imports(function)
         reduced = self._dynamic_function_reduce(_without_annotations(function))
         reduced[1][1].pop("__file__", None)  # it is among the variables if the code uses it
         slots, code, namespace = reduced[2][1], function.__code__, function.__globals__
@@ -171,6 +174,9 @@ class TaskPickler(cloudpickle.Pickler):  # type: ignore[misc]
             zip(code.co_freevars, map(cloudpickle._get_cell_contents, function.__closure__ or ()), strict=True)
         )
         slots["__globals__"] |= _named_in_strings(code, namespace)
+        for name, value in slots["__globals__"].items():
+            if is_lazy_import(value):
+                slots["__globals__"][name] = _FailedImport(lazy_path(value, name))
         slots["__annotations__"] = own_hints(function, closure)  # now, since a worker does not have the names in them
         defaults = dict(
             zip(code.co_varnames[: code.co_argcount][::-1], (function.__defaults__ or ())[::-1], strict=False)
@@ -264,6 +270,29 @@ def _struct_factory(cls: type[msgspec.Struct]) -> Any:
     hooks = {name: value for name, value in vars(cls).items() if name == "__post_init__"}
     options |= {"bases": cls.__bases__, "module": cls.__module__, "kw_only": not cls.__match_args__, "namespace": hooks}
     return functools.partial(msgspec.defstruct, cls.__name__, fields, **options)
+
+
+def _perform_lazy_imports(function: FunctionType) -> None:
+    """Import what a function uses of its module's lazy imports, including submodules such as `xml.dom`."""
+    if pending := getattr(sys, "lazy_modules", ()):
+        names = origins.names_in(function.__code__)
+        for name in names:
+            value = global_value(function.__globals__, name)
+            prefix = f"{value.__name__}." if type(value) is ModuleType else " "
+            for path in list(pending):
+                if path.startswith(prefix) and path.removeprefix(prefix).partition(".")[0] in names:
+                    with suppress(Exception):  # It may be an attribute, or fail only when the task uses it.
+                        import_module(path)
+
+
+class _FailedImport:
+    """A lazy import that fails here. It stays lazy in the worker, so that only its use raises."""
+
+    def __init__(self, path: list[str]) -> None:
+        self._path = path
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return restore_lazy_import, (self._path,)
 
 
 def _without_annotations(function: FunctionType) -> FunctionType:

@@ -29,6 +29,7 @@ HINTS = {
     "trio.run received unrecognized yield message": _NEEDS_ASYNCIO,
     "must be called from async context": _NEEDS_TRIO,
     "Task got bad yield": _NEEDS_TRIO,
+    " as __main__.": "another process cannot import what a script or a notebook defines; move it to a module",
 }
 
 _GRAFT = str(Path(__file__).resolve().parents[2])
