@@ -176,7 +176,7 @@ def _is_struct(cls: type[Any]) -> bool:
     return issubclass(cls, msgspec.Struct)
 
 
-def _defaults(cls: type[Any]) -> list[tuple[str, bool]]:
+def _defaults(cls: Any) -> list[tuple[str, bool]]:
     """Return each field's name and whether it has a default."""
     if attrs.has(cls):
         return [(field.name, field.default is not attrs.NOTHING) for field in attrs.fields(cls) if field.init]

@@ -28,7 +28,7 @@ _NETWORKING: Final = [getattr(ipaddress, f"IPv{n}{kind}") for n in "46" for kind
 _STRINGS: Final = (Decimal, UUID, PosixPath, PurePosixPath, PureWindowsPath, *_NETWORKING)
 _NUMBERS: Final = (complex, Fraction)  # opaque, because expressions would compare them as strings
 _COLLECTIONS: Final = (tuple, set, frozenset)
-_TABLES: Final = (OrderedDict, Counter, *DICTS[1:])
+_TABLES: Final[tuple[type, ...]] = (OrderedDict, Counter, *DICTS[1:])
 _FACTORIES: Final = {cls.__name__: cls for cls in (list, set, dict, int, float, str, Counter)}
 _FROM_VIEW: Final[dict[type, Callable[[Any], Any]]] = {
     **{cls: cls for cls in (*_STRINGS, *_COLLECTIONS, *_TABLES)},

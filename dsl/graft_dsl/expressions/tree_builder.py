@@ -351,7 +351,7 @@ class TreeBuilder:
         return self.record_span(("dict", *children), start, end)
 
     def comprehension(self, node: ast.ListComp | ast.GeneratorExp | ast.DictComp, start: int, end: int) -> Tree:
-        if isinstance(node, ast.DictComp) and not isinstance(node.value, ast.expr):  # `{**row for …}` has no value
+        if getattr(node, "value", ...) is None:  # `{**row for …}`, since Python 3.15
             return self.problem("GR103", "`**` unpacking is not supported", start, end)
         before = len(self.scopes)
         generators = tuple(map(self.generator, node.generators))
