@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
+from hashlib import sha256
 from typing import TYPE_CHECKING, Final, Literal, cast, get_args
 
 from attrs import frozen
 
 from graft.api.json_records import walk_steps
-from graft.errors import RunConflict, UsageError
+from graft.errors import ErrorCode, RunConflict, UsageError
+from graft.formatting import MAX_LISTED, join_names
 from graft.plan.calls import is_async
 from graft.statuses import FINAL
 
@@ -40,6 +42,41 @@ class StaleCheck:
     changed_variables: Callable[[str], Sequence[str]] | None = None
     reads_files: bool = True
     compares_runs: bool = False
+
+
+@frozen
+class RepairPreview:
+    """What a retry, a resume or an upgrade would do.
+
+    Attributes:
+        digest: The name of this plan. Pass it to the repair, which then does exactly this, or nothing.
+        rerun: The paths of the steps that it runs again. Those that an unfinished run has yet to finish are not listed.
+        stale: A description of each stale node that stops it until `on_stale` is given.
+        can_rerun_stale: False if only `keep` settles those, or a rerun from the step.
+    """
+
+    digest: str
+    rerun: tuple[str, ...]
+    stale: tuple[str, ...] = ()
+    can_rerun_stale: bool = True
+
+    def confirm(self, digest: str, subject: str) -> None:
+        """Raise RunConflict, which describes this plan, unless it is the one that the user has confirmed."""
+        if digest == self.digest:
+            return
+        effect = f"rerun {join_names(self.rerun) or 'nothing'}"
+        if self.stale:
+            effect = f"stop, because {'; '.join(self.stale[:MAX_LISTED])}"
+        raise RunConflict(
+            f"the plan for {subject} has changed since the preview, so nothing was run",
+            hint=f"it would now {effect}; preview it again",
+            code=ErrorCode.PLAN_CHANGED,
+        )
+
+
+def digest_plan(*facts: object) -> str:
+    """Return the name of a repair's plan. Each of the `facts` must have the same `repr` in every process."""
+    return sha256(repr(facts).encode(errors="replace")).hexdigest()[:16]
 
 
 def stale_policy(on_stale: str | None = None) -> OnStale | None:

@@ -472,6 +472,7 @@ class InboxItem:
             step, and for a `parked` one that is the function of an async flow, which cannot be resolved.
         has_conversation: For an approval, True if the flow that asks for it has run an agent.
         is_notice: True if the run does not wait for the item, and may have ended. `Client.dismiss` clears it.
+        generation: For a notice, the run's generation, to pass to `Client.dismiss`.
         message_path: For an `exception`, the step whose message `Client.reject` can reject, if there is one.
             A finished step that may have taken effect has the kind `possible_effect` if it is `once`, and
             `not_undone` if it has an undo. It has `unused_result` if it took effect, but its flow lacks the result.
@@ -493,6 +494,7 @@ class InboxItem:
     has_conversation: bool = False
     is_notice: bool = False
     message_path: str = ""
+    generation: int = 0
 
 
 @frozen

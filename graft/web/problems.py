@@ -62,7 +62,12 @@ STATUSES: Final[tuple[tuple[type[GraftError], int, str], ...]] = (
     (errors.GraftError, 500, "internal"),
 )
 # These replace the code `conflict`, which a full mailbox keeps.
-CONFLICT_CODES: Final = (errors.ErrorCode.SIGNAL_CLOSED, errors.ErrorCode.ALIAS_FAILED, errors.ErrorCode.STALE_STEPS)
+CONFLICT_CODES: Final = (
+    errors.ErrorCode.SIGNAL_CLOSED,
+    errors.ErrorCode.ALIAS_FAILED,
+    errors.ErrorCode.STALE_STEPS,
+    errors.ErrorCode.PLAN_CHANGED,
+)
 REJECTIONS: Final = {  # by `Rejected.reason`; any other is 503
     errors.NoRoom.REASON: 507,
     errors.TOO_OLD: 409,

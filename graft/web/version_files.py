@@ -16,30 +16,35 @@ from typing import Any, cast
 
 import trio
 
-from graft.api.deployments import Deploy
+from graft.api.operations import Upgrade
 from graft.api.protocol import RunReader
 from graft.api.repairs import StaleCheck
 from graft.api.runs import RunView
 from graft.use_cases.explanations.deployment_changes import read_file
-from graft.use_cases.repairs.retries import FindStale, VersionFiles
+from graft.use_cases.repairs.planner import Planner
 from graft.use_cases.repairs.stale_steps import StaleSteps
 from graft.utilities.coroutines import run_sync
 
 
 @asynccontextmanager
-async def open_version_files(reader: RunReader, check: StaleCheck) -> AsyncIterator[FindStale]:
-    """Yield a function that compares one run at a time, and unpacks each version once."""
-    scratch, limiter = TemporaryDirectory(prefix="graft-"), trio.CapacityLimiter(1)
-    files = VersionFiles(cast("RunReader", _BlockingReader(reader)), Path(scratch.name), check, may_import=False)
-
-    async def find_stale(run: RunView, version: Deploy, path: str | None) -> StaleSteps:
-        return await trio.to_thread.run_sync(lambda: run_sync(files.find_stale(run, version, path)), limiter=limiter)
-
+async def open_planner(check: StaleCheck) -> AsyncIterator[Planner]:
+    """Yield a planner that compares one run at a time, and unpacks each version once."""
+    scratch = TemporaryDirectory(prefix="graft-")
     try:
-        yield find_stale
+        yield _ThreadedPlanner(check, Path(scratch.name))
     finally:
         with trio.CancelScope(shield=True):
             await trio.to_thread.run_sync(scratch.cleanup)
+
+
+class _ThreadedPlanner(Planner):
+    def __init__(self, check: StaleCheck, scratch: Path) -> None:
+        super().__init__(check, scratch, may_import=False)
+        self._limiter = trio.CapacityLimiter(1)
+
+    async def _compare(self, reader: RunReader, run: RunView, upgrade: Upgrade) -> StaleSteps:
+        compare = partial(super()._compare, cast("RunReader", _BlockingReader(reader)), run, upgrade)
+        return await trio.to_thread.run_sync(lambda: run_sync(compare()), limiter=self._limiter)
 
 
 class _BlockingReader:

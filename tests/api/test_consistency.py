@@ -106,7 +106,9 @@ async def test_a_remote_method_reports_wrong_arguments_by_name():
 def test_an_operation_matches_its_message_and_its_shorthand(name):
     fields = list(attrs.fields_dict(OPERATIONS[name]))
     assert set(fields) <= set(pb.ActRequest.DESCRIPTOR.fields_by_name)
-    own_options = {"missing_ok", "on_stale", "since", "generation"} - set(fields)  # The client implements these.
+    own_options = {"missing_ok", "on_stale", "digest", "since", "generation"} - set(
+        fields
+    )  # The client implements these.
     parameters = inspect.signature(getattr(Client, name)).parameters
     assert [parameter for parameter in parameters if parameter not in own_options] == ["self", *fields]
 

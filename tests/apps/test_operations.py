@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from graft.api.operations import Retry
 from graft.api.repairs import StaleCheck
 from graft.api.starts import Start
 from graft.cli import main
@@ -18,7 +19,8 @@ from graft.member.server.monitoring.monitor import RunLog
 from graft.observability.instruments import Registry
 from graft.plan.apps import REPLAY, describe_worker
 from graft.statuses import LOST_MEMBER
-from graft.use_cases.repairs.retries import prepare_retry
+from graft.use_cases.repairs.planner import Planner
+from graft.use_cases.repairs.retries import describe_planned_retry
 from graft.use_cases.repairs.selection import select
 from tests.apps.fake_workers import MAX_STEPS, FakeWorkers, order_plan
 from tests.support.servers import open_services
@@ -206,8 +208,8 @@ async def test_a_rerun_does_not_compare_releases_as_files_or_versions(shop):
     await shop.workers.connect("B", plan)
     with pytest.raises(UsageError, match="another release"):
         await select_ship(base=Path("app:shop/B"), sees_files=True)
-    retry = await prepare_retry(shop.client, run="r", step=None, upgrade=False, flags="", check=StaleCheck())
-    assert retry.description[1:] == ["  runs again: ship", "  keeps: pay", "  moves to the current release, B"]
+    retry = await describe_planned_retry(shop.client, await Planner(StaleCheck()).plan(shop.client, Retry("r")), "")
+    assert retry.lines[1:] == ["  runs again: ship", "  keeps: pay", "  moves to the current release, B"]
 
 
 async def test_a_namespace_sees_only_its_own_apps(shop):

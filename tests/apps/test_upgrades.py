@@ -15,7 +15,8 @@ from graft.member.embedded.engine import open_embedded
 from graft.service.local import LocalService
 from graft.use_cases.connections.detached_client import open_detached
 from graft.use_cases.repairs.live_upgrades import check_live_upgrade, submit_live_upgrade
-from graft.use_cases.repairs.retries import find_target, preview_on_version
+from graft.use_cases.repairs.planner import Planner
+from graft.use_cases.repairs.retries import preview_on_version
 from tests.apps.harness import release_directory
 from tests.support.commands import CommandResult
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until_sync
@@ -119,7 +120,7 @@ def test_the_web_upgrade_moves_a_run_only_to_the_release_that_it_checked(data):
     def call(function, *arguments):
         async def connected():
             async with open_detached(old.location, print) as service:
-                return await function(service, *arguments, None)
+                return await function(service, *arguments, Planner(StaleCheck()))
 
         return trio.run(connected)
 
@@ -176,9 +177,9 @@ def test_a_retry_moves_a_run_with_the_inputs_of_its_undo(data, command):
 
 async def web_preview(data, run_id):
     with stored_runs(str(data), DEFAULT_TIMEOUT_SECONDS) as reader:
-        run = await reader.get(run_id)
-        assert await find_target(reader, run, None, 1, None) is None
-        return await preview_on_version(reader, run, None, None, StaleCheck())
+        plan = await Planner(StaleCheck()).plan(reader, Retry(run_id), 1)
+        assert plan.version is None
+        return await preview_on_version(reader, plan)
 
 
 def test_only_a_restricted_approval_needs_more_than_an_author(data, command):

@@ -13,6 +13,7 @@ from graft.service.local import LocalService
 from graft.use_cases.bulk import runner as bulk_operations
 from graft.use_cases.bulk.actions import dismiss_action, pause_action, retry_action, unpause_action
 from graft.use_cases.bulk.runner import BulkOperation, select_runs
+from graft.use_cases.repairs.planner import Planner
 from tests.async_flows.sites import local, probe, steady_clock  # noqa: F401
 from tests.support.waiting import until
 
@@ -48,7 +49,7 @@ async def entity():
 
 
 def retry(**options):
-    return retry_action("", lambda service: None, StaleCheck(), **options)
+    return retry_action("", Planner(StaleCheck()), **options)
 
 
 async def outcomes(service, selection):

@@ -4,9 +4,11 @@ import pytest
 from attrs import evolve
 
 from graft.api.deployed_flows import package_flow
+from graft.api.operations import Retry
 from graft.api.repairs import StaleCheck
 from graft.use_cases.flows.loading import compile_flow
-from graft.use_cases.repairs.retries import prepare_retry
+from graft.use_cases.repairs.planner import Planner
+from graft.use_cases.repairs.retries import describe_planned_retry
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
@@ -94,9 +96,8 @@ async def test_previews_list_the_failed_child_and_no_validator(api):
     assert "params@input" in [step.path for step in (await api.service.get("r")).steps]
     preview = await api.read("/runs/r/retry-preview")
     assert (preview["children"], preview["children_count"]) == (["child"], 1)
-    lines = (
-        await prepare_retry(api.service, run="r", step=None, upgrade=False, flags="", check=StaleCheck())
-    ).description
+    plan = await Planner(StaleCheck()).plan(api.service, Retry("r"))
+    lines = (await describe_planned_retry(api.service, plan, "")).lines
     assert "  also retries these runs, when it awaits them: child" in lines
     assert "params@" not in str([preview, lines, await api.read("/flows/order/grid")])
 

@@ -75,7 +75,16 @@ def _completed_location(ctx: click.Context) -> Location:
 
 
 force_option = click.option(
-    "--force", is_flag=True, help="Retry an async flow although its cleanup may have reversed a step that is kept."
+    "--force",
+    is_flag=True,
+    help="Retry although an async flow's cleanup may have reversed a kept step, or the flow's file has changed the "
+    "failed step.",
+)
+digest_option = click.option(
+    "--plan-digest",
+    metavar="DIGEST",
+    default="",
+    help="Run nothing unless the plan is the previewed one with this digest.",
 )
 
 

@@ -133,9 +133,8 @@ def run_notices(paths: Paths, runs: Iterable[Run]) -> Iterator[InboxItem]:
         for notice in run.notices:
             path = notice_path(paths, run, notice)
             returns = "any" if notice.kind == POSSIBLE_EFFECT else ""
-            yield InboxItem(
-                run.id, run.name, path, notice.kind, notice.text, notice.since, returns=returns, is_notice=True
-            )
+            item = InboxItem(run.id, run.name, path, notice.kind, notice.text, notice.since, returns=returns)
+            yield evolve(item, is_notice=True, generation=run.generation)
 
 
 def paused_firings(view: StateView, schedules: Iterable[Schedule]) -> Iterator[InboxItem]:

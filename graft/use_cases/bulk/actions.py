@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from shlex import quote
 from typing import Final
 
 from graft.api.inspection import RetryQuery
 from graft.api.operations import Cancel, Dismiss, Pause, Resolve, Resume, Retry, Unpause
 from graft.api.protocol import RunReader, Service
-from graft.api.repairs import StaleCheck
 from graft.api.run_query import FAILING, IS_PAUSED, IS_SUSPECT, comparison
 from graft.api.runs import RunSummary
 from graft.errors import RunConflict, UnknownRun, UsageError
@@ -17,7 +15,7 @@ from graft.reasons import parse_reason
 from graft.service.resolution import ADD_RESULT_HINT, DID, DID_NOT, REMAINING_STEPS
 from graft.statuses import BAD, FINAL, MANUAL
 from graft.use_cases.bulk.runner import DONE, LEFT_TO_STARTER, BulkAction, RunResult
-from graft.use_cases.repairs.retries import FindStale, plan_on_version, retry_on_version
+from graft.use_cases.repairs.planner import Planner, carry_out
 from graft.use_cases.repairs.retry_preview import check_retry, read_for_retry
 from graft.use_cases.repairs.rewind_warnings import read_rewind_warnings
 from graft.use_cases.repairs.stale_steps import retry_warnings
@@ -180,8 +178,7 @@ def resolve_action(reason: str, *, had_effect: bool, names_flow: bool = False, f
 
 def retry_action(
     reason: str,
-    find_stale: Callable[[RunReader], FindStale],
-    check: StaleCheck,
+    planner: Planner,
     *,
     version: int | None = None,
     force: bool = False,
@@ -192,7 +189,7 @@ def retry_action(
     """Return the action that retries failing runs.
 
     Args:
-        find_stale: Returns the comparison with the files of `version`, which is as in `retry_on_version`.
+        version: As in `Planner.plan`.
         unsuccessful: Take every finished run that did not succeed.
         live: Take the unfinished runs that have a step that gave up instead.
         flags: The location flags to append to suggested commands.
@@ -213,26 +210,16 @@ def retry_action(
             return RunResult(run.run_id, LEFT_TO_STARTER)
         view = await service.get(run.run_id, brief=True)
         warnings = [f"run {run.run_id}: {text}" for text in await read_rewind_warnings(service, view, None)]
+        retry = Retry(run.run_id, None, reason, force, generation=run.generation)
         if run.app and not live and version is None:
-            # This saves reading all steps of the run, which has no files that could be stale.
-            await service.submit(Retry(run.run_id, None, reason, force, generation=run.generation))
+            await service.submit(retry)  # It has no files that could be stale, so this saves two reads.
             return RunResult(run.run_id, DONE, warnings=warnings)
-        kept = await retry_on_version(
-            service,
-            run.run_id,
-            None,
-            reason,
-            version,
-            find_stale(service),
-            check,
-            force=force,
-            generation=run.generation,
-        )
-        return RunResult(run.run_id, DONE, warnings=[*warnings, *retry_warnings(kept, run.run_id, flags)])
+        plan = await planner.plan(service, retry, version, is_shown=False)
+        await carry_out(service, plan)
+        return RunResult(run.run_id, DONE, warnings=[*warnings, *retry_warnings(plan.stale.kept, run.run_id, flags)])
 
     async def preview(reader: RunReader, run_id: str) -> None:
-        stale, _ = await plan_on_version(reader, run_id, None, version, find_stale(reader), check)
-        stale.check(run_id)
+        (await planner.plan(reader, Retry(run_id, force=force), version, is_shown=False)).check()
 
     finished = comparison("status", "in", UNSUCCESSFUL) if unsuccessful else FAILING
     return BulkAction(

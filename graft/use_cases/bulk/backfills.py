@@ -118,7 +118,7 @@ class Backfill:
         """Rerun a run once its schedule and its flow have room for it."""
         while True:
             try:
-                return BackfillRun(run.run_id, stale=(await rerun.submit(self._engine, run)).kept)
+                return BackfillRun(run.run_id, stale=(await rerun.submit(self._engine, run)).stale.kept)
             except UsageError as error:
                 refusal = error
             if not await awaits_key(self._engine, RunResult(run.run_id, REFUSED, refusal)):

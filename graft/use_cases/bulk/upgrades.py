@@ -3,36 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from pathlib import Path
 from typing import Final
 
 from attrs import frozen
 
+from graft.api.deployments import Deploy
+from graft.api.operations import Upgrade
 from graft.api.protocol import Service
-from graft.api.repairs import OnStale
 from graft.errors import Denied, ErrorCode, GraftError, UnknownRun
-from graft.plan import Plan
-from graft.plan.apps import split_app_base
 from graft.statuses import FINAL
 from graft.use_cases.bulk.live_checks import FATAL_ERRORS
 from graft.use_cases.connections.location import Location
-from graft.use_cases.repairs.recovery import check_upgrade, upgrade_run
+from graft.use_cases.repairs.planner import Planner, carry_out, check_upgrade
+from graft.use_cases.repairs.stale_steps import retry_warnings
 from graft.use_cases.repairs.upgrade_preview import describe_upgrade
-from graft.use_cases.run_environment.checks import environment_warning, stale_check
+from graft.use_cases.run_environment.checks import environment_warning
 
 UPGRADED: Final = "upgraded"
 UNCHANGED: Final = "unchanged"
 FINISHED: Final = "finished"
 REFUSED: Final = "refused"
-
-
-@frozen
-class UpgradeTarget:
-    """The code to upgrade runs to. `directory` has its files, unless it is the release of an app."""
-
-    plan: Plan
-    base: str
-    directory: Path | None = None
 
 
 @frozen
@@ -51,15 +41,16 @@ class UpgradeResult:
 
 @frozen
 class BulkUpgrade:
-    """An upgrade to `target`, or else of each run to the current release of its app."""
+    """An upgrade to `target`, or else of each run to the current release of its app. `base` has the uploaded files."""
 
     service: Service
-    target: UpgradeTarget | None
+    target: Deploy | None
+    base: str
     keep: tuple[str, ...]
     reason: str
     location: Location
     is_preview: bool
-    policy: OnStale | None = None
+    planner: Planner
 
     async def upgrade_all(self, run_ids: Sequence[str], report: Callable[[UpgradeResult], None]) -> None:
         """Upgrade the runs in turn, and report each result. Raises only errors that would repeat for every run."""
@@ -67,32 +58,24 @@ class BulkUpgrade:
             report(await _catching_refusals(run_id, self._upgrade))
 
     async def _upgrade(self, run_id: str) -> UpgradeResult:
-        from graft.use_cases.repairs.stale_steps import StaleSteps, retry_warnings, stale_in_upgrade
-
         view = await self.service.get(run_id)
         if view.status in FINAL:
             # An upgrade would retry it.
             return UpgradeResult(run_id, FINISHED)
         # An app's own plan and base stand for its current release.
-        target = self.target or UpgradeTarget(view.plan, view.flow_base)
-        stale = StaleSteps()
-        notes: list[str] = []
-        if target.directory is not None and split_app_base(view.flow_base) is None:
-            stale = await stale_in_upgrade(
-                self.service, view, target.plan, target.directory, self.keep, stale_check(self.location, self.policy)
-            )
-            if self.is_preview:
-                lines = describe_upgrade(view, target.plan, self.keep, stale.effect, stale.reasons)
-                notes += [line.strip() for line in lines[1:]]
-            notes += [f"warning: {text}" for text in retry_warnings(stale.kept, run_id, self.location.flags)]
-        if self.is_preview and (warning := environment_warning(self.location, view, "upgrade")):
-            notes.append(f"warning: {warning}")
-
-        arguments = (self.service, run_id, target.plan, target.base, self.keep)
+        target = self.target or Deploy(view.plan, view.flow_base)
+        upgrade = Upgrade(run_id, target.plan, target.base, self.keep, self.reason)
+        plan = await self.planner.plan(self.service, upgrade, run=view)
+        warnings = [f"warning: {text}" for text in retry_warnings(plan.stale.kept, run_id, self.location.flags)]
         if not self.is_preview:
-            await upgrade_run(*arguments, stale, self.reason)
-            return UpgradeResult(run_id, UPGRADED, tuple(notes))
-        notes.append(await check_upgrade(*arguments, path=None, force=False, stale=stale))
+            await carry_out(self.service, plan.on_base(self.base or target.base))
+            return UpgradeResult(run_id, UPGRADED, tuple(warnings))
+
+        notes = [] if view.app else [line.strip() for line in describe_upgrade(view, upgrade, plan.stale)[1:]]
+        notes += warnings
+        if warning := environment_warning(self.location, view, "upgrade"):
+            notes.append(f"warning: {warning}")
+        notes.append(await check_upgrade(self.service, plan.on_base(self.base or target.base)))
         return UpgradeResult(run_id, UPGRADED, tuple(filter(None, notes)))
 
 

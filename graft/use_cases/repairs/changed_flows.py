@@ -1,4 +1,7 @@
-"""The notices of `graft retry` about a flow that was edited after its run started."""
+"""The edits to a flow after its run has started, which a retry ignores.
+
+A retry stops if they have changed a step that it is meant to repair. It reports any other edit.
+"""
 
 from __future__ import annotations
 
@@ -9,31 +12,42 @@ from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 from shlex import quote
+from typing import Final, NoReturn
 
-import trio
-from attrs import frozen
+from attrs import evolve, frozen
 
 from graft.api.bundles import split_base
+from graft.api.inspection import RetryEffect
+from graft.api.json_records import walk_steps
 from graft.api.protocol import RunReader
 from graft.api.runs import RunView
 from graft.errors import GraftError
-from graft.plan import plan_hash
+from graft.formatting import join_names
+from graft.plan import Plan, plan_hash
 from graft.plan.actions import PythonAction
 from graft.plan.apps import split_app_base
 from graft.plan.calls import is_async
-from graft.plan.migration import align_plan
+from graft.plan.codec import has_python_operations
+from graft.plan.migration import align_plan, compare_plans
 from graft.plan.placement import with_executor
 from graft.platform.files import read_file
 from graft.reasons import parse_reason
-from graft.use_cases.explanations.outline import walk_nodes
+from graft.statuses import BAD, FINAL
+from graft.use_cases.explanations.outline import plan_nodes, plan_path, walk_nodes
 from graft.use_cases.flows.loading import compile_flow
 from graft.use_cases.flows.pinning import project_modules
-from graft.use_cases.repairs.changes import MAX_FLOWS, bundled_files, changed_flow
+from graft.use_cases.repairs.changes import bundled_files
 from graft.use_cases.repairs.exclusions import as_selected
+from graft.use_cases.repairs.parked import parked_steps
+from graft.use_cases.repairs.run_records import off_loop
 from graft.usercode.by_value.files import is_by_value
 from graft.usercode.importer import source_of
+from graft.utilities.toml_parser import parse_toml
 from graft.worker.cache.imported_modules import target_modules
+from graft_dsl import compile_file
 from graft_dsl.grammar.names import flow_name
+
+MAX_FLOWS: Final = 50  # files to search for a run's flow
 
 
 @frozen
@@ -42,19 +56,84 @@ class FlowNotice:
 
     lines: tuple[str, ...]
     command: str = ""
+    plan: Plan | None = None  # that of the current flow, if it is known
 
 
-def _edit_notice(run: RunView, file: str, flow: str, fixed: str = "plan") -> FlowNotice:
+def _edit_notice(run: RunView, file: str, flow: str, fixed: str = "plan", plan: Plan | None = None) -> FlowNotice:
     """Report that a retry ignores the edit to `file`, and suggest an upgrade to `flow`."""
     command = f"graft upgrade {run.run_id} --to {quote(flow)}"
     problem = f"  {file} has changed, but a retry uses the run's existing {fixed}"
-    return FlowNotice((problem, f"    to use the current file: {command}"), command)
+    return FlowNotice((problem, f"    to use the current file: {command}"), command, plan)
 
 
-def describe_file_changes(run: RunView) -> FlowNotice | None:
-    """Return a notice if the run's flow file no longer matches its plan."""
-    file = changed_flow(run)
-    return None if file is None else _edit_notice(run, os.path.relpath(file), os.path.relpath(file))
+async def find_flow_edit(source: RunReader, run: RunView, *, may_import: bool) -> FlowNotice | None:
+    """Return a notice if the flow of a DAG in a local directory no longer matches its plan."""
+    if (file := _flow_file(run)) is None:
+        return await describe_python_changes(source, run) if may_import else None
+    name = os.path.relpath(file)  # noqa: ASYNC240
+    try:
+        plan = _compile_toml(run, file)
+    except _NeedsImport:
+        if not (may_import and _is_newer(file, run)):
+            return None
+        plan = await off_loop(lambda: _compile(run, name))
+    return None if _is_same_plan(run, plan) else _edit_notice(run, name, name, plan=plan)
+
+
+def refuse_old_definitions(run: RunView, path: str | None, effect: RetryEffect, edit: FlowNotice | None) -> RetryEffect:
+    """Add a refusal to the plan of a retry if `edit` has changed a step that has failed, or the one at `path`."""
+    if edit is None or edit.plan is None or effect.refusal:
+        return effect
+    repeated = {*effect.rerun, *effect.reopened}
+    failed = (step for step in walk_steps(run.steps) if step.status in BAD and step.path in repeated)
+    parked = (step for step in parked_steps(run) if path in (None, step.path))
+    paths = {plan_path(step.path) for step in (*failed, *parked)} | {plan_path(path or "")}
+    changed = {change.path for change in compare_plans(run.plan, edit.plan) if change.fate in ("changed", "gone")}
+    # A setting that leaves a result valid, such as a timeout, may still be the fix of a task.
+    current = plan_nodes(edit.plan)
+    for name, node in plan_nodes(run.plan).items():
+        if name in current and node.action.opens() is None and evolve(current[name], doc=node.doc) != node:
+            changed.add(name)
+    if not (names := sorted(paths & changed)):
+        return effect
+    refusal = f"its flow's file has changed {join_names(names)}, but a retry would run the old definition"
+    command = f"{edit.command} --from {quote(path)}" if path and run.status in FINAL else edit.command
+    return evolve(effect, refusal=refusal, remedy=f"`{command}` uses the new one; to run the old one, add `--force`")
+
+
+class _NeedsImport(Exception):
+    """The plan cannot be compiled without importing user code."""
+
+
+def _reject_import(name: str, base: Path) -> NoReturn:
+    raise _NeedsImport(name)
+
+
+def _compile_toml(run: RunView, file: Path) -> Plan | None:
+    """Return the plan that a run would get from a file, or None if that is invalid. Raises _NeedsImport."""
+    if has_python_operations(run.plan):  # That plan depends on annotations in the code.
+        raise _NeedsImport
+    with suppress(GraftError, OSError):
+        # The file of a run that is not strict may be unchanged, although it could start no new run.
+        plan = compile_file(file, flows=_reject_import, allow_outside=True, is_strict=False).plan
+        return with_executor(as_selected(run, plan), run.plan.executor)
+    return None
+
+
+def _flow_file(run: RunView) -> Path | None:
+    """Return the TOML file in the run's directory that defines its flow, or None unless there is exactly one."""
+    matches = []
+    for file in sorted(Path(run.flow_base).glob("*.toml"))[:MAX_FLOWS]:
+        with suppress(OSError, ValueError):
+            document = parse_toml(file.read_text("utf-8"))
+            default_name = flow_name(file.stem) if "nodes" in document else None
+            if document.get("name", default_name) == run.name:
+                matches.append(file)
+    return matches[0] if len(matches) == 1 else None
+
+
+def _is_newer(file: Path, run: RunView) -> bool:
+    return file.stat().st_ctime * 1000 > run.started_at
 
 
 async def describe_python_changes(source: RunReader, run: RunView) -> FlowNotice | None:
@@ -74,9 +153,7 @@ async def describe_python_changes(source: RunReader, run: RunView) -> FlowNotice
     below = run.flow_base.partition("/")[2] or "."
     bundled = {os.path.relpath(file.path, below): file.sha256 for file in await bundled_files(source, run)}  # noqa: ASYNC240
     with suppress(OSError):
-        if not trio.lowlevel.in_trio_run():  # `--plan` reads a data directory without an event loop
-            return _describe(run, targets, bundled)
-        return await trio.to_thread.run_sync(_describe, run, targets, bundled)
+        return await off_loop(lambda: _describe(run, targets, bundled))
     return None
 
 
@@ -116,11 +193,10 @@ def _describe(run: RunView, targets: set[str], bundled: dict[str, str]) -> FlowN
         digests = {os.path.relpath(module, base): sha256(read_file(module)).hexdigest() for module in modules}
         edited = [path for path, digest in digests.items() if bundled.get(path, digest) != digest]
         return _edit_notice(run, edited[0], flow, "plan and files") if edited else None
-    edited = [os.path.relpath(module) for module in modules if module.stat().st_ctime * 1000 > run.started_at]
+    edited = [os.path.relpath(module) for module in modules if _is_newer(module, run)]
     # Any other file may be a script that runs the flow when it is imported.
-    if not edited or (file in task_files and _has_same_plan(run, flow)):
-        return None
-    return _edit_notice(run, edited[0], flow)
+    plan = _compile(run, flow) if edited and file in task_files else None
+    return _edit_notice(run, edited[0], flow, plan=plan) if edited and not _is_same_plan(run, plan) else None
 
 
 def _flows_in(file: Path, name: str) -> Iterator[str]:
@@ -134,9 +210,14 @@ def _flows_in(file: Path, name: str) -> Iterator[str]:
                         yield node.name
 
 
-def _has_same_plan(run: RunView, flow: str) -> bool:
-    try:
-        plan = with_executor(as_selected(run, compile_flow(flow, allow_outside=True).plan), run.plan.executor)
-        return plan_hash(run.plan) in (plan_hash(plan), plan_hash(align_plan(run.plan, plan)))
-    except GraftError:
-        return False
+def _compile(run: RunView, flow: str) -> Plan | None:
+    """Return the plan that a run would get from a flow, or None if that is invalid. This imports user code."""
+    with suppress(GraftError):
+        return with_executor(as_selected(run, compile_flow(flow, allow_outside=True).plan), run.plan.executor)
+    return None
+
+
+def _is_same_plan(run: RunView, plan: Plan | None) -> bool:
+    with suppress(GraftError):
+        return plan is not None and plan_hash(run.plan) in (plan_hash(plan), plan_hash(align_plan(run.plan, plan)))
+    return False

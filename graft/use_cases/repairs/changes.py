@@ -1,4 +1,4 @@
-"""Detection of changes since a run: to node definitions, output files and the flow file.
+"""Detection of changes since a run: to node definitions and output files.
 
 A result can be reused only if the node that produced it is unchanged.
 """
@@ -9,22 +9,17 @@ import hashlib
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any
 
 from attrs import frozen
 
-from graft.api.bundles import BundledFile, decode_manifest, is_directory_base, split_base
+from graft.api.bundles import BundledFile, decode_manifest, split_base
 from graft.api.protocol import RunReader
 from graft.api.runs import RunView
 from graft.errors import GraftError
-from graft.plan import Block, Node, Plan, plan_hash
+from graft.plan import Block, Node, Plan
 from graft.plan.artifacts import below_scratch, files_in
-from graft.plan.codec import has_python_operations
 from graft.plan.migration import definition
-from graft.plan.placement import with_executor
-from graft.use_cases.repairs.exclusions import as_selected
-
-MAX_FLOWS = 50  # files to search for a run's flow
 
 
 @frozen
@@ -121,47 +116,3 @@ def _is_same(file: Path, record: dict[str, Any]) -> bool:
             return bool(hashlib.file_digest(content, "sha256").hexdigest() == record["sha256"])
     except OSError:
         return False
-
-
-def changed_flow(view: RunView) -> Path | None:
-    """Return the run's flow file if it exists locally and no longer matches the plan. No user code is imported."""
-    file = _flow_file(view)
-    if file is None or has_python_operations(view.plan):  # that plan depends on annotations in the code
-        return None
-    from graft_dsl import compile_file
-
-    try:
-        # The file of a run that is not strict may be unchanged, although it could start no new run.
-        plan = as_selected(view, compile_file(file, flows=_reject_import, allow_outside=True, is_strict=False).plan)
-        return None if plan_hash(with_executor(plan, view.plan.executor)) == plan_hash(view.plan) else file
-    except _NeedsImport:
-        return None
-    except GraftError, OSError:
-        return file
-
-
-class _NeedsImport(Exception):
-    """The plan cannot be compiled without importing user code."""
-
-
-def _reject_import(name: str, base: Path) -> NoReturn:
-    raise _NeedsImport(name)
-
-
-def _flow_file(view: RunView) -> Path | None:
-    """Return the file in the run's directory that defines its flow, or None unless there is exactly one."""
-    from graft.utilities.toml_parser import parse_toml
-    from graft_dsl.grammar.names import flow_name
-
-    if not is_directory_base(view.flow_base):
-        return None
-    matches = []
-    for file in sorted(Path(view.flow_base).glob("*.toml"))[:MAX_FLOWS]:
-        try:
-            document = parse_toml(file.read_text("utf-8"))
-        except OSError, ValueError:
-            continue
-        default_name = flow_name(file.stem) if "nodes" in document else None
-        if document.get("name", default_name) == view.name:
-            matches.append(file)
-    return matches[0] if len(matches) == 1 else None

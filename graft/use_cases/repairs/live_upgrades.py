@@ -9,7 +9,7 @@ from typing import Literal
 
 from attrs import evolve, frozen
 
-from graft.api.operations import Resume
+from graft.api.operations import Resume, Upgrade
 from graft.api.protocol import Service
 from graft.api.runs import RunView
 from graft.errors import RunConflict
@@ -18,9 +18,8 @@ from graft.plan.calls import is_async
 from graft.service.release_moves import MATCHES_HISTORY
 from graft.statuses import FINAL
 from graft.use_cases.explanations.outline import has_async_flow
-from graft.use_cases.repairs.recovery import check_upgrade, upgrade_run
-from graft.use_cases.repairs.retries import FindStale, Target, read_target
-from graft.use_cases.repairs.stale_steps import describe_changes, retry_warnings
+from graft.use_cases.repairs.planner import Planner, RepairPlan, carry_out, check_upgrade, read_version
+from graft.use_cases.repairs.stale_steps import retry_warnings
 from graft.use_cases.repairs.upgrade_preview import describe_upgrade
 
 
@@ -37,6 +36,7 @@ class UpgradeCheck:
         changes: If only a sub-flow is async, the effect on the other steps, as `graft upgrade` prints it.
         changed_variables: The names of the environment variables that would differ from those that the run has had.
         generation: The run's. Pass it to the upgrade, which is a conflict if the run has moved on.
+        digest: The name of this plan. Pass it to the upgrade, which is a conflict if it would do anything else.
         stale: A description of each stale node that stops the upgrade until `on_stale` is given.
         can_rerun_stale: False if only `keep` settles those.
     """
@@ -51,6 +51,7 @@ class UpgradeCheck:
     generation: int = 0
     stale: tuple[str, ...] = ()
     can_rerun_stale: bool = True
+    digest: str = ""
 
 
 def is_upgradable(run: RunView) -> bool:
@@ -58,8 +59,8 @@ def is_upgradable(run: RunView) -> bool:
     return run.status not in (*FINAL, "cancelling") and has_async_flow(run.plan)
 
 
-async def _read(service: Service, run_id: str, version: int, find_stale: FindStale) -> tuple[RunView, Target]:
-    """Return a run and the version to move it to. Raises RunConflict if there is nothing to upgrade."""
+async def _plan(service: Service, run_id: str, version: int, reason: str, planner: Planner) -> RepairPlan:
+    """Plan the move of a run to a version. Raises RunConflict if there is nothing to upgrade."""
     run = await service.get(run_id, brief=True, summarize=True)
     if run.status in FINAL:  # An upgrade would reopen it.
         hint = f"to run it again on another version, use `graft retry {run_id}`"
@@ -69,43 +70,44 @@ async def _read(service: Service, run_id: str, version: int, find_stale: FindSta
         raise RunConflict(f"run {run_id} {problem}")
     if not is_async(run.plan.root):  # The files of every finished step are compared.
         run = await service.get(run_id)
-    target = await read_target(service, run, version, find_stale)
-    if target is None:
+    number, content = await read_version(service, run, version)
+    if content is None:
         raise RunConflict(f"run {run_id} already uses that version")
-    return run, target
+    plan = await planner.plan(service, Upgrade(run_id, content.plan, content.base, (), reason), run=run)
+    return evolve(plan, number=number)
 
 
-async def check_live_upgrade(service: Service, run_id: str, version: int, find_stale: FindStale) -> UpgradeCheck:
+async def check_live_upgrade(service: Service, run_id: str, version: int, planner: Planner) -> UpgradeCheck:
     """Replay a run with a version, the current one for 0, without changing the run."""
-    run, target = await _read(service, run_id, version, find_stale)
-    stale = tuple(describe_changes(target.stale.unsettled))
-    check = await _replay(service, run, target)
-    return evolve(check, generation=run.generation, stale=stale, can_rerun_stale=not target.stale.remedy)
+    plan = await _plan(service, run_id, version, "", planner)
+    preview = plan.preview
+    check = evolve(await _replay(service, plan), generation=plan.run.generation, digest=preview.digest)
+    return evolve(check, stale=preview.stale, can_rerun_stale=preview.can_rerun_stale)
 
 
-async def _replay(service: Service, run: RunView, target: Target) -> UpgradeCheck:
+async def _replay(service: Service, plan: RepairPlan) -> UpgradeCheck:
+    assert isinstance(plan.request, Upgrade)
+    run = plan.run
     run_id = run.run_id
-    content = target.content
-    _, release = split_app_base(content.base) or ("", "")
+    _, release = split_app_base(plan.request.base) or ("", "")
     try:
-        move = await check_upgrade(
-            service, run_id, content.plan, content.base, (), path=None, force=False, stale=target.stale
-        )
+        move = await check_upgrade(service, plan)
     except RunConflict as error:
         message = error.message.removeprefix(f"run {run_id} was not upgraded: ").removeprefix("flow: ")
-        return UpgradeCheck(target.number, release, "refused", message, error.hint or "")
+        return UpgradeCheck(plan.number, release, "refused", message, error.hint or "")
     if release and not move.endswith(MATCHES_HISTORY):
-        return UpgradeCheck(target.number, release, "unchecked", move)
+        return UpgradeCheck(plan.number, release, "unchecked", move)
     if release or is_async(run.plan.root):
-        return UpgradeCheck(target.number, release, "replays")
-    effects = describe_upgrade(run, content.plan, (), target.stale.effect, target.stale.reasons)
-    warnings = (f"warning: {text}" for text in retry_warnings(target.stale.kept, run_id))
-    return UpgradeCheck(target.number, release, "replays", changes=(*effects, *warnings))
+        return UpgradeCheck(plan.number, release, "replays")
+    effects = describe_upgrade(run, plan.request, plan.stale)
+    warnings = (f"warning: {text}" for text in retry_warnings(plan.stale.kept, run_id))
+    return UpgradeCheck(plan.number, release, "replays", changes=(*effects, *warnings))
 
 
-async def submit_live_upgrade(service: Service, run_id: str, version: int, reason: str, find_stale: FindStale) -> None:
+async def submit_live_upgrade(
+    service: Service, run_id: str, version: int, reason: str, planner: Planner, digest: str = ""
+) -> None:
     """Move a run to a version, after replaying it again. An interrupted run is resumed, and a paused one is not."""
-    _, target = await _read(service, run_id, version, find_stale)
-    await upgrade_run(service, run_id, target.content.plan, target.content.base, (), target.stale, reason)
+    await carry_out(service, await _plan(service, run_id, version, reason, planner), digest)
     if (await service.summary(run_id)).is_interrupted:
         await service.submit(Resume(run_id))

@@ -36,7 +36,6 @@ from graft.use_cases.explanations.outline import (
     run_nodes,
     topological_order,
 )
-from graft.use_cases.repairs.changes import changed_flow
 from graft.use_cases.repairs.parked import parked_steps
 from graft.use_cases.repairs.rewind_warnings import read_rewind_warnings, rewind_warnings
 
@@ -370,6 +369,7 @@ class RetryPreview:
     Attributes:
         generation: The generation that the run will have.
         current_generation: The one that it has. Pass it to the retry, which is a conflict if the run has moved on.
+        digest: The name of this plan. Pass it to the retry, which is a conflict if it would do anything else.
         rerun: The steps that run, unless a condition skips them.
         open_ended: The maps, loops and async flows whose further steps cannot be known before they run.
         refusal: The reason why the retry needs `force`, or "".
@@ -403,6 +403,7 @@ class RetryPreview:
     refusal: str = ""
     stale: list[str] = Factory(list)
     can_rerun_stale: bool = True
+    digest: str = ""
 
 
 async def read_for_retry(reader: RunReader, run_id: str, path: str | None) -> RunView:
@@ -422,7 +423,7 @@ async def preview_retry(
 ) -> RetryPreview:
     """Describe a retry from `path`. `changes` is what an upgrade does to each node, if the retry is one."""
     removed = [node.path for node in changes or () if node.kind == "gone"]
-    warnings = list(_edit_warning(view)) if changes is None else []
+    warnings: list[str] = []
     generation = view.generation + 1
     if view.status in FINAL:
         scopes = list(reopened_scopes(view, effect))
@@ -524,8 +525,3 @@ def _warnings(view: RunView, scopes: Sequence[ReopenedScope], effect: RetryEffec
 
 def as_sentence(text: str) -> str:
     return f"{text[0].upper()}{text[1:]}."
-
-
-def _edit_warning(view: RunView) -> Iterator[str]:
-    if changed_flow(view) is not None:
-        yield "The flow file has changed, but a retry uses the run's existing plan. `graft upgrade` migrates the run."

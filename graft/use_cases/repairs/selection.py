@@ -22,10 +22,10 @@ import attrs
 from attrs import frozen
 
 from graft.api.protocol import RunReader
-from graft.api.repairs import StaleCheck
+from graft.api.repairs import RepairPreview, StaleCheck, digest_plan
 from graft.api.runs import RunView, StepView
 from graft.errors import UsageError
-from graft.plan import Block, Node, Plan
+from graft.plan import Block, Node, Plan, plan_hash
 from graft.plan.actions import GroupAction
 from graft.plan.apps import split_app_base
 from graft.plan.blocking import may_expire, read_waits
@@ -72,6 +72,12 @@ class Selection:
         names = [path for path in self.given if "[" not in path]
         names += [f"{count} item{'s' * (count != 1)} of {name}" for name, count in items.items()]
         return ", ".join(names) or "no node"
+
+    @property
+    def preview(self) -> RepairPreview:
+        source = self.source and (self.source.run_id, self.source.started_at, self.source.generation)
+        digest = digest_plan(plan_hash(self.plan), source, self.run, sorted(self.given), self.warnings)
+        return RepairPreview(digest, self.run)
 
     def describe_stale(self) -> Iterator[str]:
         return (f"stale, so it runs again: {text}" for text in describe_changes(self.stale))

@@ -27,8 +27,9 @@ from attrs import Factory, evolve, frozen
 from graft.api.bundles import split_base
 from graft.api.inspection import RetryEffect, RetryQuery
 from graft.api.json_records import walk_steps
+from graft.api.operations import Upgrade
 from graft.api.protocol import RunReader
-from graft.api.repairs import STALE_VARIABLE, OnStale, StaleCheck, has_local_files, may_be_stale
+from graft.api.repairs import STALE_VARIABLE, OnStale, StaleCheck, has_local_files
 from graft.api.runs import RunView
 from graft.errors import Denied, ErrorCode, RunConflict, UnknownRun
 from graft.formatting import MAX_LISTED, counted
@@ -42,7 +43,7 @@ from graft.use_cases.explanations.outline import has_async_flow, plan_path, run_
 from graft.use_cases.repairs.changed_files import changed_files
 from graft.use_cases.repairs.changes import FileChange
 from graft.use_cases.repairs.overwrites import find_overwrites
-from graft.use_cases.repairs.retry_preview import read_for_retry, read_plan, read_retry_effect
+from graft.use_cases.repairs.retry_preview import read_plan, read_retry_effect
 from graft.use_cases.repairs.reused_types import check_reused_types
 from graft.use_cases.repairs.run_records import RunRecords, read_records
 from graft.use_cases.repairs.upgrade_preview import check_same_flow, upgrade_effects
@@ -119,27 +120,20 @@ async def stale_in_retry(
     return await _Decision(source, run, run.plan, query, check).decide(effect, _own_directory(run, check))
 
 
-async def read_stale_in_retry(source: RunReader, run_id: str, path: str | None, check: StaleCheck) -> StaleSteps:
-    """Check the retry of a run, which is read in full only if it can have stale steps."""
-    if not may_be_stale(await source.get(run_id, brief=True)):
-        return StaleSteps()
-    return await stale_in_retry(source, await read_for_retry(source, run_id, path), path, check)
-
-
-async def stale_in_resume(source: RunReader, run_id: str, check: StaleCheck) -> StaleSteps:
-    """Check an unfinished run that is about to continue."""
-    run = await source.get(run_id, brief=True)
+async def stale_in_resume(source: RunReader, run: RunView, check: StaleCheck) -> StaleSteps:
+    """Check an unfinished run that is about to continue. Its view may be brief."""
     if run.status in FINAL or _is_cleaning_up(run) or not has_local_files(run):
         return StaleSteps()
-    run = await source.get(run_id, summarize=True)
-    decision = _Decision(source, run, run.plan, RetryQuery(run_id), _unless_bound(run, check))
+    run = await source.get(run.run_id, summarize=True)
+    decision = _Decision(source, run, run.plan, RetryQuery(run.run_id), _unless_bound(run, check))
     return await decision.decide(RetryEffect((), ()), _own_directory(run, check))
 
 
 async def stale_in_answer(source: RunReader, run_id: str) -> Sequence[FileChange]:
     """Return the stale steps of a run that is about to get an answer, which reruns none of them."""
     try:
-        return (await stale_in_resume(source, run_id, StaleCheck("keep", lambda run_id: ()))).kept
+        run = await source.get(run_id, brief=True)
+        return (await stale_in_resume(source, run, StaleCheck("keep", lambda run_id: ()))).kept
     except Denied, UnknownRun:  # The caller may only be allowed to answer, or the answer starts the run.
         return ()
 
@@ -160,26 +154,18 @@ async def check_approval(source: RunReader, run_id: str, policy: OnStale | None,
 
 
 async def stale_in_upgrade(
-    source: RunReader,
-    run: RunView,
-    plan: Plan,
-    base: Path | None,
-    keep: Sequence[str],
-    check: StaleCheck,
-    *,
-    path: str | None = None,
-    nodes: Sequence[str] = (),
-    steps: Sequence[str] = (),
-    may_import: bool = True,
+    source: RunReader, run: RunView, upgrade: Upgrade, base: Path | None, check: StaleCheck, *, may_import: bool
 ) -> StaleSteps:
-    """Plan an upgrade to the flow in `base`, which reruns `path`, `nodes` and `steps` in any case.
+    """Plan an upgrade to the flow in `base`.
 
     Without `may_import`, no annotation is read, so a result that may be a Decimal is rejected more often.
     """
-    check_same_flow(run, plan)
-    query = RetryQuery(run.run_id, path or "", tuple(steps), encode(plan), tuple(keep), tuple(nodes))
+    check_same_flow(run, upgrade.plan)
+    keep = tuple(upgrade.keep)
+    nodes = tuple(upgrade.data or ())
+    query = RetryQuery(run.run_id, upgrade.path or "", tuple(upgrade.stale), encode(upgrade.plan), keep, nodes)
     effect = await read_plan(source, query)
-    plan = with_same_targets(run.plan, plan)
+    plan = with_same_targets(run.plan, upgrade.plan)
     unchecked = _Paths(keep)
     effects = upgrade_effects(run, plan, keep, effect)
     reused = [node.path for node in effects if node.kind == "keep" and node.path not in unchecked]

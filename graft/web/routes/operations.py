@@ -7,17 +7,17 @@ from typing import Annotated, Any, Final, Literal
 
 import msgspec
 import trio
-from attrs import field, frozen
+from attrs import Factory, field, frozen
 from msgspec import Meta
 
 from graft.api import operations
 from graft.api.deployed_flows import submit_with_start
-from graft.api.protocol import Service, run_id_of, with_run_id
-from graft.api.repairs import OnStale, StaleCheck, check_question
+from graft.api.protocol import RunReader, Service, run_id_of, with_run_id
+from graft.api.repairs import OnStale, RepairPreview, StaleCheck, check_question
 from graft.errors import ErrorCode, GraftError, RunConflict
 from graft.use_cases.operations.messages import refuse_misspelled_keys
-from graft.use_cases.repairs import submission
 from graft.use_cases.repairs.client_repairs import check_outputs
+from graft.use_cases.repairs.planner import Planner, carry_out
 from graft.web.problems import Problem, to_problem
 from graft.web.records import CheckKeys, ReasonRequest, StartIfAbsent
 from graft.web.routing import Call, Route
@@ -32,6 +32,12 @@ StepPath = Annotated[str, Meta(min_length=1, description="The path of a step, su
 StalePolicy = Annotated[
     OnStale,
     Meta(description="What to do about finished steps whose files or variables have changed, as with `--stale`."),
+]
+Digest = Annotated[
+    str, Meta(description="That of the preview that you saw. If the plan has changed, the result is a conflict.")
+]
+Generation = Annotated[
+    int, Meta(ge=0, description="The run's generation as you saw it. If it has moved on, the result is a conflict.")
 ]
 Since = Annotated[
     int, Meta(description="That of the inbox item that you saw. If the step has moved on, the result is a conflict.")
@@ -51,6 +57,15 @@ class ResumeRequest:
     """A request to continue a run."""
 
     on_stale: StalePolicy | None = None
+    digest: Digest = ""
+
+
+@frozen
+class DismissRequest:
+    """A request to dismiss a run."""
+
+    reason: str = ""
+    generation: Generation = 0
 
 
 @frozen
@@ -106,6 +121,13 @@ class BulkRequest:
 
     run_ids: Annotated[list[Annotated[str, Meta(max_length=400)]], Meta(min_length=1, max_length=MAX_BULK_RUNS)]
     reason: str = ""
+
+
+@frozen
+class BulkDismissRequest(BulkRequest):
+    """A request to dismiss several runs independently. `generations` is by id."""
+
+    generations: dict[str, Generation] = Factory(dict)
 
 
 @frozen
@@ -171,9 +193,17 @@ async def unpause_run(service: Service, run_id: str, body: ReasonRequest) -> Non
     await service.submit(operations.Unpause(run_id, body.reason))
 
 
+async def get_resume_preview(
+    call: Call, reader: RunReader, run_id: str, on_stale: StalePolicy | None = None
+) -> RepairPreview:
+    """Show which stale steps a resume would run again, or stop at."""
+    return (await Planner(stale_check(call, on_stale)).plan(reader, operations.Resume(run_id))).preview
+
+
 async def resume_run(call: Call, service: Service, run_id: str, body: ResumeRequest) -> None:
     """Continue an interrupted or paused run."""
-    await submission.resume_run(service, run_id, stale_check(call, body.on_stale))
+    plan = await Planner(stale_check(call, body.on_stale)).plan(service, operations.Resume(run_id))
+    await carry_out(service, plan, body.digest)
 
 
 async def choose_keys(service: Service, run_id: str, body: KeysRequest) -> None:
@@ -181,9 +211,9 @@ async def choose_keys(service: Service, run_id: str, body: KeysRequest) -> None:
     await service.submit(operations.ChooseKeys(run_id, body.keys, body.reason, body.force))
 
 
-async def dismiss_run(service: Service, run_id: str, body: ReasonRequest) -> None:
+async def dismiss_run(service: Service, run_id: str, body: DismissRequest) -> None:
     """Stop listing a failed run as failing, until a retry of it fails."""
-    await service.submit(operations.Dismiss(run_id, body.reason))
+    await service.submit(operations.Dismiss(run_id, body.reason, generation=body.generation))
 
 
 async def resolve_step(service: Service, run_id: str, body: ResolveRequest) -> None:
@@ -235,10 +265,13 @@ async def cancel_runs(service: Service, body: BulkRequest) -> BulkResult:
     return await for_each_run(service, body.run_ids, lambda run_id: cancel_run(service, run_id, request))
 
 
-async def dismiss_runs(service: Service, body: BulkRequest) -> BulkResult:
+async def dismiss_runs(service: Service, body: BulkDismissRequest) -> BulkResult:
     """Dismiss several failed runs."""
-    request = ReasonRequest(body.reason)
-    return await for_each_run(service, body.run_ids, lambda run_id: dismiss_run(service, run_id, request))
+
+    async def dismiss(run_id: str) -> None:
+        await dismiss_run(service, run_id, DismissRequest(body.reason, body.generations.get(run_id, 0)))
+
+    return await for_each_run(service, body.run_ids, dismiss)
 
 
 async def choose_keys_of_runs(service: Service, body: BulkKeysRequest) -> BulkResult:
@@ -278,6 +311,7 @@ ROUTES = (
     Route("POST", "/runs/{run_id}/cancel", cancel_run, ACT),
     Route("POST", "/runs/{run_id}/pause", pause_run, ACT),
     Route("POST", "/runs/{run_id}/unpause", unpause_run, ACT),
+    Route("GET", "/runs/{run_id}/resume-preview", get_resume_preview, "Workflows/Get"),
     Route("POST", "/runs/{run_id}/resume", resume_run, ACT),
     Route("POST", "/runs/{run_id}/choose-keys", choose_keys, ACT),
     Route("POST", "/runs/{run_id}/dismiss", dismiss_run, ACT),

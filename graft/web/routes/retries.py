@@ -9,6 +9,7 @@ from attrs import Factory, evolve, frozen
 from msgspec import Meta
 
 from graft.api.deployments import MAX_VERSION_NUMBER
+from graft.api.operations import Retry
 from graft.api.protocol import RunReader, Service
 from graft.api.repairs import StaleCheck, check_question
 from graft.errors import GraftError
@@ -23,8 +24,9 @@ from graft.use_cases.bulk.runner import (
     select_runs,
 )
 from graft.use_cases.explanations.run_filter import combine_filters, ended_before_filter
-from graft.use_cases.repairs.retries import FindStale, find_target, preview_on_version, retry_on_version
-from graft.use_cases.repairs.retry_preview import RetryPreview, read_for_retry
+from graft.use_cases.repairs.planner import Planner, carry_out
+from graft.use_cases.repairs.retries import preview_on_version
+from graft.use_cases.repairs.retry_preview import RetryPreview
 from graft.web.problems import to_problem
 from graft.web.records import Cursor, decode_cursor, encode_cursor
 from graft.web.routes.operations import (
@@ -33,6 +35,8 @@ from graft.web.routes.operations import (
     BulkFailure,
     BulkRequest,
     BulkResult,
+    Digest,
+    Generation,
     Since,
     StalePolicy,
     StepPath,
@@ -47,7 +51,7 @@ from graft.web.routes.runs import (
     naming_parameters,
 )
 from graft.web.routing import Call, Route
-from graft.web.version_files import open_version_files
+from graft.web.version_files import open_planner
 
 COUNTED_PAGES: Final = 5
 
@@ -59,12 +63,7 @@ TargetVersion = Annotated[
         description="The deployed version to upgrade to, or 0 for the current one. By default, a run keeps its own.",
     ),
 ]
-Force = Annotated[
-    bool, Meta(description="Retry an async flow although its cleanup may have reversed a step that is kept.")
-]
-Generation = Annotated[
-    int, Meta(ge=0, description="The run's generation as you saw it. If it has moved on, the result is a conflict.")
-]
+Force = Annotated[bool, Meta(description="Retry despite the `refusal` of the preview.")]
 Unsuccessful = Annotated[
     bool, Meta(description="Also select cancelled runs, and failures that are dismissed, handled or superseded.")
 ]
@@ -82,16 +81,18 @@ class RetryRequest:
     on_stale: StalePolicy | None = None
     generation: Generation = 0
     since: Since | None = None
+    digest: Digest = ""
 
 
 @frozen
 class BulkRetryRequest(BulkRequest):
-    """A retry of several runs independently. `version` refers to the flow of each, and `generations` is by id."""
+    """A retry of several runs independently. `version` refers to the flow of each, and the tables are by id."""
 
     version: TargetVersion | None = None
     force: Force = False
     on_stale: StalePolicy | None = None
     generations: dict[str, Generation] = Factory(dict)
+    digests: dict[str, Digest] = Factory(dict)
 
 
 @frozen
@@ -182,9 +183,8 @@ async def get_retry_preview(
     on_stale: StalePolicy | None = None,
 ) -> RetryPreview:
     """Show which steps a retry, or a rerun from `path`, would run again, and whether another version is current."""
-    check = stale_check(call, on_stale)
-    async with open_version_files(reader, check) as find_stale:
-        return await _preview(call, reader, run_id, path, version, find_stale, check)
+    async with open_planner(stale_check(call, on_stale)) as planner:
+        return await _preview(call, reader, planner, Retry(run_id, path), version)
 
 
 async def get_bulk_retry_preview(
@@ -196,30 +196,19 @@ async def get_bulk_retry_preview(
 ) -> BulkRetryPreview:
     """Show what a retry of several runs would do."""
     items, failed = [], []
-    check = stale_check(call, on_stale)
-    async with open_version_files(reader, check) as find_stale:
+    async with open_planner(stale_check(call, on_stale)) as planner:
         for id in dict.fromkeys(run_id):
             try:
-                items.append(RunRetryPreview(id, await _preview(call, reader, id, None, version, find_stale, check)))
+                items.append(RunRetryPreview(id, await _preview(call, reader, planner, Retry(id), version)))
             except GraftError as error:
                 failed.append(BulkFailure(id, to_problem(error), is_blocked=False))
             await trio.lowlevel.checkpoint()  # a reader in this process never yields
     return BulkRetryPreview(items, failed)
 
 
-async def _preview(
-    call: Call,
-    reader: RunReader,
-    run_id: str,
-    path: str | None,
-    version: int | None,
-    find_stale: FindStale,
-    check: StaleCheck,
-) -> RetryPreview:
-    run = await read_for_retry(reader, run_id, path)
-    target = None if version is None else await find_target(reader, run, path, version, find_stale)
-    preview = await preview_on_version(reader, run, path, target, check)
-    return evolve(preview, changed_variables=call.backend.changed_variables(call.caller, [run.run_id]))
+async def _preview(call: Call, reader: RunReader, planner: Planner, retry: Retry, version: int | None) -> RetryPreview:
+    preview = await preview_on_version(reader, await planner.plan(reader, retry, version))
+    return evolve(preview, changed_variables=call.backend.changed_variables(call.caller, [retry.run_id]))
 
 
 async def retry_run(call: Call, service: Service, run_id: str, body: RetryRequest) -> None:
@@ -228,38 +217,24 @@ async def retry_run(call: Call, service: Service, run_id: str, body: RetryReques
     With `version`, the run is upgraded in the same operation, with the checks and permissions of `graft upgrade`.
     """
     await check_question(service, run_id, body.path or "", body.since)
-    check = stale_check(call, body.on_stale)
-    async with open_version_files(service, check) as find_stale:
-        await _retry(service, run_id, body, find_stale, check)
+    retry = Retry(run_id, body.path, body.reason, body.force, generation=body.generation)
+    async with open_planner(stale_check(call, body.on_stale)) as planner:
+        await _retry(service, planner, retry, body.version, body.digest)
 
 
 async def retry_runs(call: Call, service: Service, body: BulkRetryRequest) -> BulkResult:
     """Retry several runs, optionally on another version."""
-    check = stale_check(call, body.on_stale)
-    async with open_version_files(service, check) as find_stale:
+    async with open_planner(stale_check(call, body.on_stale)) as planner:
 
         async def retry(run_id: str) -> None:
-            generation = body.generations.get(run_id, 0)
-            request = RetryRequest(None, body.reason, body.version, body.force, generation=generation)
-            await _retry(service, run_id, request, find_stale, check)
+            request = Retry(run_id, None, body.reason, body.force, generation=body.generations.get(run_id, 0))
+            await _retry(service, planner, request, body.version, body.digests.get(run_id, ""))
 
         return await for_each_run(service, body.run_ids, retry)
 
 
-async def _retry(
-    service: Service, run_id: str, request: RetryRequest, find_stale: FindStale, check: StaleCheck
-) -> None:
-    await retry_on_version(
-        service,
-        run_id,
-        request.path,
-        request.reason,
-        request.version,
-        find_stale,
-        check,
-        force=request.force,
-        generation=request.generation,
-    )
+async def _retry(service: Service, planner: Planner, retry: Retry, version: int | None, digest: str) -> None:
+    await carry_out(service, await planner.plan(service, retry, version, is_shown=bool(digest)), digest)
 
 
 async def count_retry_matching(
@@ -270,11 +245,10 @@ async def count_retry_matching(
     cursor: Cursor = "",
 ) -> RetryMatches:
     """Count the failing runs that match the filters, up to 1000 at a time."""
-    async with open_version_files(reader, StaleCheck()) as find_stale:
-        action = retry_action("", lambda _: find_stale, StaleCheck(), unsuccessful=unsuccessful)
-        below = decode_cursor(cursor, RunNumber)
-        with naming_parameters():
-            selection = await select_runs(reader, action, filters.query(), below, COUNTED_PAGES)
+    action = retry_action("", Planner(StaleCheck()), unsuccessful=unsuccessful)
+    below = decode_cursor(cursor, RunNumber)
+    with naming_parameters():
+        selection = await select_runs(reader, action, filters.query(), below, COUNTED_PAGES)
     groups = [FailureGroup(*group, count) for group, count in selection.counts.most_common()]
     names = call.backend.changed_variables(call.caller, selection.runs)
     return RetryMatches(len(selection.runs), groups, selection.ended_before, encode_cursor(selection.below), names)
@@ -283,15 +257,9 @@ async def count_retry_matching(
 async def retry_matching(call: Call, service: Service, body: RetryMatchingRequest) -> RetryMatchingResult:
     """Retry the failing runs that match the filters, up to 200 at a time. It is safe to repeat a request."""
     results: list[RunResult] = []
-    check = stale_check(call, body.on_stale)
-    async with open_version_files(service, check) as find_stale:
+    async with open_planner(stale_check(call, body.on_stale)) as planner:
         action = retry_action(
-            body.reason,
-            lambda _: find_stale,
-            check,
-            version=body.version,
-            force=body.force,
-            unsuccessful=body.unsuccessful,
+            body.reason, planner, version=body.version, force=body.force, unsuccessful=body.unsuccessful
         )
         with naming_parameters():
             query = body.query()

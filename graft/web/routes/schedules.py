@@ -24,7 +24,7 @@ from graft.web.problems import Problem, not_found, to_problem
 from graft.web.records import Cursor, Limit, ReasonRequest, StartedRun, decode_cursor, paginate
 from graft.web.routes.operations import BulkFailure, StalePolicy, bulk_failure, stale_check
 from graft.web.routing import Call, Route
-from graft.web.version_files import open_version_files
+from graft.web.version_files import open_planner
 
 READ: Final = "Workflows/Schedules"
 
@@ -76,6 +76,7 @@ class BackfillRequest:
 
     Attributes:
         generations: If given, only these runs are rerun, and each only if it still has this generation.
+        digests: Those of the preview, by run id. A run whose plan has changed is not rerun.
     """
 
     start: Bound
@@ -85,6 +86,7 @@ class BackfillRequest:
     force: Force = False
     on_stale: StalePolicy | None = None
     generations: dict[str, int] | None = None
+    digests: dict[str, str] = Factory(dict)
 
 
 @frozen
@@ -93,6 +95,7 @@ class BackfillTime:
 
     Attributes:
         is_rerun: True if the run is selected for a rerun. It is then rerun unless it has a `refusal`.
+        digest: The name of the plan of that rerun.
     """
 
     at: int
@@ -103,6 +106,7 @@ class BackfillTime:
     generation: int = 0
     is_rerun: bool = False
     refusal: Problem | None = None
+    digest: str = ""
 
 
 @frozen
@@ -213,7 +217,7 @@ async def preview_backfill(
             if reruns is not None and reruns.selects(run):
                 item = evolve(item, is_rerun=True)
                 try:
-                    await reruns.plan(reader, run)
+                    item = evolve(item, digest=(await reruns.plan(reader, run)).preview.digest)
                 except UsageError as error:
                     item = evolve(item, refusal=to_problem(error))
             items.append(item)
@@ -232,7 +236,7 @@ async def backfill_schedule(call: Call, service: Service, name: str, body: Backf
     async with _open_rerun(call, service, name, body.rerun, body.on_stale, force=body.force) as reruns:
         if reruns is not None:
             runs = [run for at in times if (run := await _find_run(service, name, at)) is not None]
-            result = await _rerun(service, reruns, runs, body)
+            result = await _rerun(service, evolve(reruns, digests=body.digests), runs, body)
     started = await service.backfill_schedule(name, times, body.parallel)
     return evolve(result, started=started, existing=len(times) - len(started))
 
@@ -274,8 +278,8 @@ async def _open_rerun(
         hint = f"deploy it, or use `graft backfill FILE --rerun {mode}`"
         raise RunConflict(f"{flow} is not deployed, so it has no current version to rerun on", hint=hint) from None
     check = evolve(stale_check(call, policy), compares_runs=True)
-    async with open_version_files(reader, check) as find_stale:
-        yield Rerun(mode, version, find_stale, check, force)
+    async with open_planner(check) as planner:
+        yield Rerun(mode, version, planner, force)
 
 
 async def _find_run(reader: RunReader, name: str, time: int) -> RunSummary | None:

@@ -11,10 +11,9 @@ from graft.api.deployments import MAX_VERSION_NUMBER
 from graft.api.protocol import Service
 from graft.api.validation import check_generation
 from graft.use_cases.repairs.live_upgrades import UpgradeCheck, check_live_upgrade, submit_live_upgrade
-from graft.web.routes.operations import ACT, StalePolicy, stale_check
-from graft.web.routes.retries import Generation
+from graft.web.routes.operations import ACT, Digest, Generation, StalePolicy, stale_check
 from graft.web.routing import Call, Route
-from graft.web.version_files import open_version_files
+from graft.web.version_files import open_planner
 
 
 @frozen
@@ -33,6 +32,7 @@ class UpgradeRequest:
     reason: str = ""
     on_stale: StalePolicy | None = None
     generation: Generation = 0
+    digest: Digest = ""
 
 
 async def check_run_upgrade(call: Call, service: Service, run_id: str, body: UpgradeCheckRequest) -> UpgradeCheck:
@@ -40,8 +40,8 @@ async def check_run_upgrade(call: Call, service: Service, run_id: str, body: Upg
 
     This executes the flow's code, and needs the same permissions as the upgrade.
     """
-    async with open_version_files(service, stale_check(call, body.on_stale)) as find_stale:
-        check = await check_live_upgrade(service, run_id, body.version, find_stale)
+    async with open_planner(stale_check(call, body.on_stale)) as planner:
+        check = await check_live_upgrade(service, run_id, body.version, planner)
     run = await service.summary(run_id)
     names = call.backend.changed_variables(call.caller, [run_id], skip_bound=not run.is_interrupted)
     return evolve(check, changed_variables=tuple(names))
@@ -53,8 +53,8 @@ async def upgrade_run(call: Call, service: Service, run_id: str, body: UpgradeRe
     For an app's run, the version must be that of the current release.
     """
     check_generation(run_id, (await service.summary(run_id)).generation, body.generation)
-    async with open_version_files(service, stale_check(call, body.on_stale)) as find_stale:
-        await submit_live_upgrade(service, run_id, body.version, body.reason, find_stale)
+    async with open_planner(stale_check(call, body.on_stale)) as planner:
+        await submit_live_upgrade(service, run_id, body.version, body.reason, planner, body.digest)
 
 
 ROUTES = (

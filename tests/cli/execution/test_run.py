@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from tests.support.commands import Graft
-from tests.support.screens import golden, steady
+from tests.support.screens import golden, steady, without_digest
 from tests.worker.test_lost_responses import serve
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -97,7 +97,7 @@ def test_failed_run_and_retry(graft: Graft, shop: Path) -> None:
 
     planned = graft("retry", "mine", "--plan")
     assert (planned.code, planned.out) == (0, "")
-    assert planned.err == golden("""
+    assert without_digest(planned.err) == golden("""
         retry mine (shop), generation 2
           runs again: fetch, pack, tidy
           further steps are known only once these run: pack
@@ -114,7 +114,7 @@ def test_failed_run_and_retry(graft: Graft, shop: Path) -> None:
     assert again.err == "error: run mine succeeded\n  name a step to rerun from: --from NODE\n"
 
     from_pack = graft("retry", "mine", "--from", "pack", "--plan")
-    assert from_pack.err == golden("""
+    assert without_digest(from_pack.err) == golden("""
         retry mine (shop), generation 3
           runs again: pack, tidy
           further steps are known only once these run: pack
@@ -356,7 +356,7 @@ def test_command_exits_when_steps_are_parked(graft: Graft, write: Any) -> None:
     """)
     write("ok", "")
     planned = graft("retry", "mine", "--plan")
-    assert planned.err == "retry mine (parked): resets the attempts of a\n"
+    assert without_digest(planned.err) == "retry mine (parked): resets the attempts of a\n"
     assert graft("retry", "mine").code == 0
 
 
@@ -366,7 +366,7 @@ def test_one_of_several_parked_steps_is_retried_or_cancelled(graft: Graft, write
     assert graft("run", "flow.toml", "--id", "mine").code == 3
     assert "retry it with `graft retry mine/a`" in graft("explain", "mine", "a").out
     write("ok", "")
-    assert graft("retry", "mine/a", "--plan").err == "retry mine (flow): resets the attempts of a\n"
+    assert without_digest(graft("retry", "mine/a", "--plan").err) == "retry mine (flow): resets the attempts of a\n"
     assert graft("retry", "mine/c").err.startswith("error: c of run mine is not waiting for a retry\n")
     assert graft("retry", "mine/a", "--failed").code == 2
     assert graft("retry", "mine/a").code == 3, "b waits on"

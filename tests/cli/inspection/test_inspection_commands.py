@@ -15,7 +15,7 @@ from graft.errors import UnknownRun, UsageError
 from graft.platform.system import user_name
 from graft.use_cases.connections.data_directory import match_run_id
 from tests.support.commands import Graft
-from tests.support.screens import golden, steady
+from tests.support.screens import golden, steady, without_digest
 
 FLOW = """
     graft = 1
@@ -224,7 +224,7 @@ def test_cancel_an_interrupted_run(graft: Graft, write: Any, tmp_path: Path) -> 
     )
     assert graft("run", "flow.toml", "--no-wait", "--id", "mine").code == 3
     planned = graft("resume", "--plan")
-    assert planned.err == golden("""
+    assert without_digest(planned.err) == golden("""
         resume mine (nap): 0 of 2 steps have already finished
           pending: 2 steps
     """)

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from tests.support.commands import Graft
+from tests.support.screens import without_digest
 
 
 @pytest.mark.parametrize("plan", [(), ("--plan",)])
@@ -34,7 +35,7 @@ def test_retry_plan_reports_required_check_or_resolution(graft: Graft, write: An
     once = "needs = ['first']\nrun = 'true'\neffect = 'once'\n"
     write("flow.toml", f"[nodes.first]\nrun = 'true'\n[nodes.a]\n{once}[nodes.b]\n{once}check = {{ run = 'true' }}")
     graft("run", "flow.toml", "--id", "r")
-    assert graft("retry", "r/first", "--plan").err.splitlines()[2:] == [
+    assert without_digest(graft("retry", "r/first", "--plan").err).splitlines()[2:] == [
         "  may run only once, so its `check` runs first: b",
         "  may run only once, so it needs `graft resolve` first: a",
     ]

@@ -1,5 +1,7 @@
 """`graft retry` of a run whose flow has been deployed again."""
 
+from tests.support.screens import without_digest
+
 FLOW = "graft = 1\nname = 'etl'\nnodes.a.value = 1\nnodes.b = { needs = ['a'], run = 'sh check.sh' }\n"
 
 
@@ -13,6 +15,10 @@ def test_a_retry_reports_the_current_version_and_uses_it_on_request(graft, write
     assert "version 2 of etl is current, but this retry uses version 1" in plain
     assert "graft retry r --from b --upgrade" in plain
     preview = graft("retry", "r", "--upgrade", "--plan").err
-    assert preview.splitlines() == ["retry r (etl) on version 2, generation 2", "  runs: b", "  keeps: a"]
+    assert without_digest(preview).splitlines() == [
+        "retry r (etl) on version 2, generation 2",
+        "  runs: b",
+        "  keeps: a",
+    ]
     assert graft("retry", "r", "--upgrade").code == 0
     assert "version" not in graft("retry", "r", "b", "--plan").err

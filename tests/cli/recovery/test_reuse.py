@@ -133,14 +133,14 @@ def test_retry_reports_executed_finally_and_changed_flow(graft: Graft, write: An
     """)
     assert "finally" not in graft("retry", "mine", "--from", "charge", "--plan").err
     write("flow.toml", REFUNDED.replace("test -e stock", "test -e shelf"))
-    assert steady(graft("retry", "mine", "--from", "charge", "--plan").err) == golden("""
+    assert steady(graft("retry", "mine", "--from", "charge", "--plan", "--force").err) == golden("""
         retry mine (order), generation 2
           runs again: charge, ship, refund
           flow.toml has changed, but a retry uses the run's existing plan
             to use the current file: graft upgrade mine --to flow.toml
     """)
     (tmp_path / "stock").touch()
-    retried = graft("retry", "mine")
+    retried = graft("retry", "mine", "--force")
     assert retried.code == 0
     assert "flow.toml has changed" in retried.err
 

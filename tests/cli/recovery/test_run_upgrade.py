@@ -15,6 +15,7 @@ import pytest
 from tests.support.background import background_server
 from tests.support.commands import Graft
 from tests.support.forking import start_forked
+from tests.support.screens import without_digest
 from tests.support.waiting import until_sync
 
 Write = Callable[[str, str], Path]
@@ -68,7 +69,7 @@ def test_failed_run_continues_with_updated_flow(graft: Graft, write: Write) -> N
     write("flow.toml", FLOW)
     assert graft("run", "flow.toml", "--id", "r").code == 1
     write("flow.toml", FIXED)
-    planned = graft("upgrade", "r", "--to", "flow.toml", "--plan").err.splitlines()
+    planned = without_digest(graft("upgrade", "r", "--to", "flow.toml", "--plan").err).splitlines()
     assert planned[0].startswith("upgrade r (order) from plan ")
     assert planned[0].endswith(", generation 2")
     assert planned[1:] == [
@@ -110,7 +111,7 @@ def test_skipped_node_is_not_reported_as_failed(graft: Graft, write: Write) -> N
     write("flow.toml", flow.format("exit 1"))
     assert graft("run", "flow.toml", "--id", "r").code == 1
     write("flow.toml", flow.format("true"))
-    planned = graft("upgrade", "r", "--to", "flow.toml", "--plan").err.splitlines()
+    planned = without_digest(graft("upgrade", "r", "--to", "flow.toml", "--plan").err).splitlines()
     assert planned[1:] == ["  runs again: alert (it was skipped), a (it has changed)"]
 
 
@@ -179,7 +180,7 @@ def test_retained_steps_in_group_are_reported(graft: Graft, write: Write) -> Non
     write("flow.toml", GROUP)
     assert graft("run", "flow.toml", "--id", "r").code == 0
     write("flow.toml", GROUP.replace("echo pack", "echo packed"))
-    planned = graft("upgrade", "r", "--to", "flow.toml", "--plan").err.splitlines()[1:]
+    planned = without_digest(graft("upgrade", "r", "--to", "flow.toml", "--plan").err).splitlines()[1:]
     assert planned == ["  keeps: ship/label", "  runs again: ship/pack (it has changed), last (after ship)"]
     Path("told").unlink()
     assert graft("upgrade", "r", "--to", "flow.toml").code == 0

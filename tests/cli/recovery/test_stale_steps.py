@@ -134,6 +134,20 @@ def test_a_retry_in_a_terminal_asks(graft, write, monkeypatch, answer, out):
     assert prompts == ["Rerun build with everything that followed, or keep the results? r, k, or Enter to stop: "]
 
 
+def test_an_answer_holds_only_for_the_stale_steps_that_the_question_named(graft, write, monkeypatch):
+    async def read_line(prompt):
+        write("notes", "edited")
+        return "r"
+
+    write("notes", "")
+    fix_after_failure(graft, write, extra='nodes.mail.run = "cat notes; echo x >> mails"')
+    monkeypatch.setattr("graft.cli.approval_prompt.can_prompt", lambda: True)
+    monkeypatch.setattr("graft.cli.approval_prompt._read_line", read_line)
+    result = graft("retry", "ci")
+    assert (result.code, Path("mails").read_text()) == (2, "x\n")
+    assert "notes, which mail reads, has changed; preview it again" in result.err
+
+
 def test_stale_fail_changes_nothing(graft, write, monkeypatch):
     fix_after_failure(graft, write, CACHED)
     monkeypatch.setenv("GRAFT_STALE", "fail")

@@ -61,6 +61,61 @@ def test_a_retry_asks_about_a_stale_step(browser, page, tmp_path):
     assert (tmp_path / "app.bin").read_text() == "fixed"
 
 
+def test_a_rerun_shows_the_new_plan_if_a_file_is_edited_while_its_dialog_is_open(browser, page, tmp_path):
+    start(tmp_path, 'nodes.build = { run = "cp app.src app.bin", effect = "pure" }\nnodes.mail.run = "true"', 0)
+    with serve_ui(tmp_path / ".graft", browser, cwd=tmp_path) as ui:
+        ui.open(page, "/run/r")
+        tab(page, "Graph").click()
+        node(page, "mail", "Succeeded").click()
+        button(page, "Rerun from here").click()
+        dialog = page.get_by_role("dialog")
+        expect(dialog.get_by_role("list", name="Results kept")).to_have_text("build")
+        (tmp_path / "app.src").write_text("fixed")
+        button(dialog, "Rerun").click()
+        expect(dialog).to_contain_text("has changed since the preview, so nothing was run")
+        expect(dialog.get_by_role("list", name="Will run").get_by_role("listitem")).to_have_text(["build", "mail"])
+        assert ui.get("/runs/r")["generation"] == 1
+        confirm(page, "Rerun")
+        wait_for_status(ui, "r", "succeeded")
+    assert (tmp_path / "app.bin").read_text() == "fixed"
+
+
+def test_retry_all_offers_the_choice_for_stale_steps(browser, page, tmp_path):
+    start(tmp_path, f'{BUILD}nodes.notes.run = "cat notes || true"\nfail_fast = false', 1)
+    assert graft_process("run", "flow.toml", "--id", "other", cwd=tmp_path)[0] == 1
+    (tmp_path / "app.src").write_text("fixed")
+    with serve_ui(tmp_path / ".graft", browser, cwd=tmp_path) as ui:
+        ui.open(page, "/")
+        button(page, "Retry all of flow").click()
+        dialog = page.get_by_role("dialog")
+        button(dialog, "Retry 2 runs").click()
+        button(dialog, "Review stale steps").click()
+        dialog.get_by_role("radio", name="Keep their results").check()
+        expect(dialog).to_contain_text("the earlier result of build is kept")
+        (tmp_path / "notes").write_text("new")
+        button(dialog, "Retry 2 runs").click()
+        expect(dialog).to_contain_text("Retried 0 of 2 runs. The plan for the runs above has changed")
+        expect(dialog).to_contain_text("notes, which notes reads")
+        dialog.get_by_role("radio", name="Keep their results").check()
+        expect(dialog).to_contain_text("the earlier result of notes is kept")
+        button(dialog, "Retry 2 runs").click()
+        expect(dialog.get_by_role("status")).to_have_text("Retried 2 of 2 runs")
+
+
+def test_a_dismissal_of_an_earlier_failure_is_a_conflict(browser, page, tmp_path):
+    start(tmp_path, BUILD, 1)
+    with serve_ui(tmp_path / ".graft", browser, cwd=tmp_path) as ui:
+        overview = ui.get("/overview")
+        page.route("**/api/v1/overview*", lambda route: route.fulfill(json=overview))  # a page that lags
+        ui.open(page, "/")
+        button(page, "Dismiss r").click()
+        assert graft_process("retry", "r", cwd=tmp_path)[0] == 1
+        dialog = page.get_by_role("dialog")
+        button(dialog, "Dismiss").click()
+        expect(dialog).to_contain_text("run r is in generation 2, not 1")
+        assert not ui.get("/runs/r")["dismissed"]
+
+
 def test_a_resume_asks_about_a_stale_step(browser, page, tmp_path):
     start(tmp_path, 'nodes.build.run = "cp app.src app.bin"\nnodes.ok = { needs = ["build"], wait = "approval" }', 3)
     (tmp_path / "app.src").write_text("fixed")
@@ -69,7 +124,7 @@ def test_a_resume_asks_about_a_stale_step(browser, page, tmp_path):
         ui.open(page, "/run/r")
         button(page, "Resume").click()
         dialog = page.get_by_role("dialog")
-        button(dialog, "Resume run").click()
+        expect(button(dialog, "Resume run")).to_be_disabled()
         dialog.get_by_role("radio", name="Run them again").check()
         confirm(page, "Resume run")
         wait_for_question(ui, first["since"])

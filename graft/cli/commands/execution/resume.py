@@ -17,34 +17,37 @@ from graft.api.protocol import RunReader, Service, last_event
 from graft.cli.options.common import node_option, reason_option
 from graft.cli.options.location import location_options
 from graft.cli.options.run_filters import Selector, ended_before_option, reject_bulk_options, selector_options
-from graft.cli.options.runs import StepName, continuing_options, force_option, run_argument, stale_option
+from graft.cli.options.runs import StepName, continuing_options, digest_option, force_option, run_argument, stale_option
 from graft.cli.options.verbosity import Verbosity, verbosity_options
 from graft.cli.read_session import read
 from graft.cli.render.terminal import note, warn
+from graft.cli.repairs import make_planner, note_digest, plan_with_user
 from graft.errors import UnknownRun, UsageError
 from graft.formatting import join_names
 from graft.statuses import FINAL, MANUAL
+from graft.use_cases.connections.data_directory import find_step
 from graft.use_cases.connections.interrupts import Interrupts
 from graft.use_cases.connections.location import Location
 from graft.use_cases.cooperation.related_runs import RelatedRuns
-from graft.use_cases.operations.runs import choose_run_to_resume, describe_resume
+from graft.use_cases.operations.runs import choose_run_to_resume, describe_resume, resolve_run_id
 from graft.use_cases.repairs.recovery import conversion_warning, preview_resolution, resolve_step
 
 if TYPE_CHECKING:
     from graft.api.repairs import OnStale
     from graft.api.runs import RunSummary
-    from graft.use_cases.repairs.retries import PreparedRetry
 
 
 @click.command("resume")
 @run_argument(required=False)
 @stale_option
+@digest_option
 @continuing_options
 @verbosity_options
 @location_options
 def resume(
     run: str | None,
     stale: OnStale | None,
+    plan_digest: str,
     plan_only: bool,
     no_wait: bool,
     as_json: bool,
@@ -69,6 +72,7 @@ def resume(
             return exit_codes.SUCCEEDED
         from graft.cli.session import attach_to_run, resume_other_runs, run_with_service, settle_stale_steps
 
+        may_ask = not (as_json or plan_digest)
         chosen: list[str] = []
         watched: list[str] = []  # holds the run id if this command has found it running
 
@@ -90,7 +94,7 @@ def resume(
             elif view.status not in FINAL and view.paused:
                 since = await last_event(engine, view.run_id)
                 if is_first:  # A run that only changes its owner is not held up.
-                    await settle_stale_steps(engine, view.run_id, location, stale, may_ask=not as_json)
+                    await settle_stale_steps(engine, view.run_id, location, stale, may_ask=may_ask, digest=plan_digest)
                 verbosity.announce(describe_resume(await engine.get(view.run_id)))
                 await engine.submit(Resume(view.run_id))
             elif view.status not in FINAL:
@@ -126,12 +130,13 @@ async def _follow_started(
 
 async def _preview(source: RunReader, run: str | None, policy: OnStale | None, location: Location) -> None:
     """Describe a resume, and raise the error with which it would be refused."""
-    from graft.use_cases.repairs.stale_steps import describe_changes, retry_warnings, stale_in_resume
-    from graft.use_cases.run_environment.checks import preview_warnings, stale_check
+    from graft.use_cases.repairs.stale_steps import describe_changes, retry_warnings
+    from graft.use_cases.run_environment.checks import preview_warnings
 
     view = await source.get(await choose_run_to_resume(source, run, note))
     lines = [] if view.status in FINAL else describe_resume(view)
-    stale = await stale_in_resume(source, view.run_id, stale_check(location, policy if view.paused else "keep"))
+    plan = await make_planner(location, policy if view.paused else "keep").plan(source, Resume(view.run_id))
+    stale = plan.stale
     lines += (f"  stale, so it runs again: {text}" for text in describe_changes(stale.rerun))
     lines += (f"warning: {text}" for text in retry_warnings(stale.kept, view.run_id, location.flags))
     if view.status not in FINAL:
@@ -141,7 +146,9 @@ async def _preview(source: RunReader, run: str | None, policy: OnStale | None, l
         lines.append(f"resume the runs that {view.run_id} started: {join_names(started)}")
     for line in lines:
         note(line)
-    stale.check(view.run_id)
+    plan.check()
+    if view.status not in FINAL and view.paused:
+        note_digest(plan.preview.digest)
 
 
 @click.command("retry")
@@ -159,6 +166,7 @@ async def _preview(source: RunReader, run: str | None, policy: OnStale | None, l
 )
 @stale_option
 @force_option
+@digest_option
 @reason_option()
 @continuing_options
 @verbosity_options
@@ -173,6 +181,7 @@ def retry(
     unsuccessful: bool,
     stale: OnStale | None,
     force: bool,
+    plan_digest: str,
     reason: str,
     plan_only: bool,
     no_wait: bool,
@@ -184,7 +193,8 @@ def retry(
 
     RUN is an id, an id prefix, `@ALIAS` or `last`. `RUN STEP` and `RUN/STEP` are short for `RUN --from STEP`. In an
     unfinished run, only steps that gave up can be retried. The run keeps its version unless you pass --upgrade; `graft
-    upgrade` moves it to a flow file. Exit codes and Ctrl-C work as in `graft run`.
+    upgrade` moves it to a flow file, and is needed if that file has changed the failed step. Exit codes and Ctrl-C work
+    as in `graft run`.
 
     A successful step whose files or variables have changed is stale. It runs again if that repeats only cached and
     pure steps. Otherwise a terminal asks, and elsewhere the retry stops unless --stale decides. Only --from repeats a
@@ -197,7 +207,7 @@ def retry(
     runs them.
     """
     if selector.is_bulk(has_runs=run is not None):
-        _reject_single_run_options({"--from": from_node, "--no-wait": no_wait})
+        _reject_single_run_options({"--from": from_node, "--no-wait": no_wait, "--plan-digest": plan_digest or None})
         if unsuccessful and selector.waiting:
             raise UsageError("--waiting selects unfinished runs, so it excludes --unsuccessful")
         return _retry_matching(
@@ -221,52 +231,64 @@ def retry(
         if from_node is not None or failed:
             raise UsageError(f"the step is already given as {step}", hint="omit --from and --failed")
         from_node = step
-    from graft.use_cases.repairs.retries import prepare_retry
-    from graft.use_cases.repairs.submission import submit_retry
-    from graft.use_cases.run_environment.checks import preview_warnings, stale_check
+    from graft.use_cases.repairs.planner import carry_out
+    from graft.use_cases.repairs.retries import describe_planned_retry
+    from graft.use_cases.run_environment.checks import preview_warnings
 
-    check = stale_check(location, stale)
-    prepare = partial(prepare_retry, run=run, step=from_node, upgrade=upgrade, flags=location.flags, check=check)
+    version = 0 if upgrade else None
+
+    async def read_request(reader: RunReader) -> Retry:
+        run_id = await resolve_run_id(reader, run)
+        path = None if from_node is None else find_step(await reader.get(run_id, around=from_node), from_node)
+        return Retry(run_id, path, reason, force, generation=(await reader.summary(run_id)).generation)
+
+    async def preview(reader: RunReader) -> None:
+        plan = await make_planner(location, stale).plan(reader, await read_request(reader), version)
+        description = await describe_planned_retry(reader, plan, location.flags)
+        for line in description.lines:
+            note(line)
+        for text in (*description.warnings, *await preview_warnings(reader, location, plan.run.run_id, "retry")):
+            warn(text)
+        plan.check()
+        note_digest(plan.preview.digest)
+
     with Interrupts() as interrupts:
         if plan_only:
-            preview = read(location, prepare)
-            for line in preview.description:
-                note(line)
-            _print_warnings(preview, location.flags)
-            for text in read(location, lambda source: preview_warnings(source, location, preview.run_id, "retry")):
-                warn(text)
-            preview.stale.check_retry(preview.run_id, force=force)
+            read(location, preview)
             return exit_codes.SUCCEEDED
-        from graft.cli.approval_prompt import ask_about_stale_steps
         from graft.cli.session import attach_to_run, resume_if_interrupted, run_with_service
 
-        opened: list[PreparedRetry] = []  # holds the retry once it is accepted
+        opened: list[tuple[str, str]] = []  # holds the run id and the upgrade command once the retry is accepted
 
         async def body(engine: Service) -> int:
             since: int | None = None
             if not opened:
-                prepared = await prepare(engine)
-                request = Retry(prepared.run_id, prepared.path, reason, force, generation=prepared.generation)
-                if stale is None and not as_json and (choice := await ask_about_stale_steps(prepared.stale)):
-                    prepared = await prepare(engine, run=prepared.run_id, check=stale_check(location, choice))
-                prepared.stale.check(prepared.run_id)
-                verbosity.announce(prepared.description)
-                since = await last_event(engine, prepared.run_id)
-                await submit_retry(engine, request, prepared.stale, prepared.version)
-                _print_warnings(prepared, location.flags)
-                opened.append(prepared)
+                request = await read_request(engine)
+                may_ask = not (as_json or plan_digest)
+                plan = await plan_with_user(
+                    lambda planner: planner.plan(engine, request, version), location, stale, may_ask=may_ask
+                )
+                plan.check(plan_digest)
+                description = await describe_planned_retry(engine, plan, location.flags)
+                verbosity.announce(description.lines)
+                since = await last_event(engine, plan.run.run_id)
+                await carry_out(engine, plan)
+                for text in description.warnings:
+                    warn(text)
+                opened.append((plan.run.run_id, description.upgrade_command))
             else:
-                await resume_if_interrupted(engine, opened[0].run_id)
+                await resume_if_interrupted(engine, opened[0][0])
+            run_id, upgrade_command = opened[0]
             return await attach_to_run(
                 engine,
-                opened[0].run_id,
+                run_id,
                 interrupts,
                 as_json=as_json,
                 wait=not no_wait,
                 since=since,
                 flags=location.flags,
                 verbosity=verbosity,
-                upgrade_command=opened[0].upgrade_command,
+                upgrade_command=upgrade_command,
             )
 
         return run_with_service(location.accepting_environment(), interrupts, body)
@@ -292,10 +314,9 @@ def _retry_matching(
 ) -> int:
     from graft.cli.bulk import act_on_matching
     from graft.use_cases.bulk.actions import retry_action
-    from graft.use_cases.repairs.retries import FindStale, VersionFiles
+    from graft.use_cases.repairs.planner import Planner
     from graft.use_cases.run_environment.checks import stale_check
 
-    check = stale_check(location, policy)
     if_empty = ""
     if not (unsuccessful or selector.waiting):
         if_empty = (
@@ -303,17 +324,9 @@ def _retry_matching(
             "and --waiting selects unfinished ones"
         )
     with TemporaryDirectory(prefix="graft-") as scratch:
-        files: dict[RunReader, VersionFiles] = {}  # A new connection is a new service.
-
-        def find_stale(service: RunReader) -> FindStale:
-            if service not in files:
-                files[service] = VersionFiles(service, Path(scratch), check, may_import=True)
-            return files[service].find_stale
-
         action = retry_action(
             reason,
-            find_stale,
-            check,
+            Planner(stale_check(location, policy), Path(scratch)),
             version=0 if upgrade else None,
             force=force,
             unsuccessful=unsuccessful,
@@ -321,15 +334,6 @@ def _retry_matching(
             flags=location.flags,
         )
         return act_on_matching(action, selector, location, as_json=as_json, plan_only=plan_only, if_empty=if_empty)
-
-
-def _print_warnings(retry: PreparedRetry, flags: str) -> None:
-    from graft.use_cases.repairs.stale_steps import retry_warnings
-
-    for text in retry_warnings(retry.stale.kept, retry.run_id, flags):
-        warn(text)
-    for text in retry.warnings:
-        warn(text)
 
 
 @click.command("resolve")

@@ -64,7 +64,8 @@ export function BackfillDialog({
     let started = 0;
     const { succeeded, failed } = await repeat(reruns, async (batch) => {
       const generations = Object.fromEntries(batch.map(({ run_id, generation }) => [run_id, generation ?? 0]));
-      const body = { ...query, generations, parallel: Number(form.get("parallel")) };
+      const digests = Object.fromEntries(batch.map(({ run_id, digest }) => [run_id, digest ?? ""]));
+      const body = { ...query, generations, digests, parallel: Number(form.get("parallel")) };
       const result = await unwrap(api.POST("/api/v1/schedules/{name}/backfill", { params: { path: { name } }, body }));
       started += result.started.length;
       return { succeeded: result.rerun ?? [], failed: result.failed ?? [] };
@@ -117,7 +118,10 @@ export function BackfillDialog({
         </select>
       </Field>
       {rerun === "all" && (
-        <Notice>Steps ignore the cache and get new idempotency keys, so their effects repeat.</Notice>
+        <Notice>
+          New results replace those of the existing runs. Steps ignore the cache and get new idempotency keys, so their
+          effects repeat.
+        </Notice>
       )}
       {refusals[0] && (
         <Notice tone="danger">

@@ -6,33 +6,44 @@ import { readReason, ReasonField } from "../run/actions/forms";
 
 const BATCH_SIZE = 200; // The most runs that a bulk request may name.
 
-export function DismissRunButton({ runId }: { runId: string }) {
+interface RunProps {
+  runId: string;
+  generation: number;
+}
+
+function DismissRunDialog({ runId, generation: latest, onClose }: RunProps & { onClose: () => void }) {
+  // The dialog keeps the generation that it opened with, so that the failure of a retry is not dismissed unseen.
+  const [generation] = useState(latest);
   const dismiss = (form: FormData) =>
     unwrap(
       api.POST("/api/v1/runs/{run_id}/dismiss", {
         params: { path: { run_id: runId } },
-        body: { reason: readReason(form) },
+        body: { reason: readReason(form), generation },
       }),
     );
   return (
+    <ActionDialog
+      title={`Dismiss ${runId}?`}
+      confirm="Dismiss"
+      success={`Dismissed ${runId}`}
+      action={dismiss}
+      onClose={onClose}
+    >
+      <p>
+        The run leaves the Overview for all users, and all its notices leave the inbox. It keeps its status, and returns
+        if a retry fails.
+      </p>
+      <ReasonField />
+    </ActionDialog>
+  );
+}
+
+export function DismissRunButton(run: RunProps) {
+  return (
     <DialogButton
       small
-      aria-label={`Dismiss ${runId}`}
-      dialog={(onClose) => (
-        <ActionDialog
-          title={`Dismiss ${runId}?`}
-          confirm="Dismiss"
-          success={`Dismissed ${runId}`}
-          action={dismiss}
-          onClose={onClose}
-        >
-          <p>
-            The run leaves the Overview for all users, and all its notices leave the inbox. It keeps its status, and
-            returns if a retry fails.
-          </p>
-          <ReasonField />
-        </ActionDialog>
-      )}
+      aria-label={`Dismiss ${run.runId}`}
+      dialog={(onClose) => <DismissRunDialog {...run} onClose={onClose} />}
     >
       Dismiss
     </DialogButton>
@@ -48,7 +59,8 @@ async function dismissFlow(name: string, until: number, reason: string) {
     const query = { name, where, hooks: true, limit: BATCH_SIZE, cursor };
     const page: Schemas["RunList"] = await unwrap(api.GET("/api/v1/runs", { params: { query } }));
     if (page.items.length) {
-      const body = { run_ids: page.items.map((run) => run.run_id), reason };
+      const generations = Object.fromEntries(page.items.map((run) => [run.run_id, run.generation]));
+      const body = { run_ids: page.items.map((run) => run.run_id), generations, reason };
       const { succeeded, failed } = await unwrap(api.POST("/api/v1/bulk/dismiss", { body }));
       count += succeeded.length;
       if (failed[0]) throw new Error(`Stopped after ${plural(count, "run")}: ${describeProblem(failed[0].error)}`);

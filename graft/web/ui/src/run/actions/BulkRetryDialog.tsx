@@ -22,11 +22,12 @@ type Result = Schemas["BulkResult"];
 
 const reveal = (element: HTMLElement | null) => element?.scrollIntoView({ block: "nearest" });
 
-function usePreviews(ids: string[], version?: number, on_stale?: OnStale) {
+/** Each `round` reads the plans anew. */
+function usePreviews(ids: string[], round: number, version?: number, on_stale?: OnStale) {
   return useQuery({
     ...ONCE,
     enabled: ids.length > 0,
-    queryKey: ["bulk-retry-preview", ids, version, on_stale],
+    queryKey: ["bulk-retry-preview", ids, round, version, on_stale],
     async queryFn(): Promise<Item[]> {
       const query = { run_id: ids, version, on_stale };
       const { items, failed } = await unwrap(api.GET("/api/v1/bulk/retry-preview", { params: { query } }));
@@ -36,9 +37,9 @@ function usePreviews(ids: string[], version?: number, on_stale?: OnStale) {
 }
 
 /** Preview the runs on their own versions, except for those in `upgradedIds`. */
-function usePlan(ids: string[], upgradedIds: string[], onStale?: OnStale) {
-  const own = usePreviews(ids, undefined, onStale);
-  const upgraded = usePreviews(upgradedIds, 0, onStale);
+function usePlan(ids: string[], round: number, upgradedIds: string[], onStale?: OnStale) {
+  const own = usePreviews(ids, round, undefined, onStale);
+  const upgraded = usePreviews(upgradedIds, round, 0, onStale);
   const replacement = (item: Item) => upgraded.data?.find(({ run_id }) => run_id === item.run_id);
   const items = upgradedIds.length && !upgraded.data ? undefined : own.data?.map((item) => replacement(item) ?? item);
   return { items, error: own.error ?? upgraded.error };
@@ -81,29 +82,37 @@ interface Props {
   onClose: () => void;
 }
 
-export function BulkRetryDialog({ ids, ...handlers }: Props) {
+export function BulkRetryDialog({ ids: selectedIds, ...handlers }: Props) {
+  // The runs whose plans have changed stay in the dialog, for another round. `earlier` is the outcome for the others.
+  const [{ ids, round, earlier }, setRemaining] = useState({
+    ids: selectedIds,
+    round: 0,
+    earlier: { succeeded: [], failed: [] } as Result,
+  });
   const key = useIdempotencyKey()["Idempotency-Key"];
   const [choice, setChoice] = useState<boolean>();
   const [staleChoice, setStaleChoice] = useState<OnStale>();
   const { waiting, repeat } = useRepeatBlocked();
-  const own = usePreviews(ids);
+  const own = usePreviews(ids, round);
   const outdated = own.data?.filter(({ preview }) => preview && canUpgrade(preview)) ?? [];
   const upgrade = outdated.length > 0 && (choice ?? outdated.every(({ preview }) => upgradesByDefault(preview!)));
   const upgradedIds = upgrade ? outdated.map((item) => item.run_id) : [];
-  const stale = usePlan(ids, upgradedIds).items?.flatMap(({ preview }) => (preview?.stale.length ? preview : [])) ?? [];
+  const stale =
+    usePlan(ids, round, upgradedIds).items?.flatMap(({ preview }) => (preview?.stale.length ? preview : [])) ?? [];
   const on_stale = stale.length ? staleChoice : undefined;
-  const { items, error } = usePlan(ids, upgradedIds, on_stale);
+  const { items, error } = usePlan(ids, round, upgradedIds, on_stale);
 
-  /** Name the version that was previewed. A run without a preview must not fall back to its old code. */
-  const versionFor = ({ preview }: Item) =>
-    !upgrade ? null : !preview ? 0 : preview.version === preview.run_version ? null : preview.version;
+  /** Name the version that was previewed. */
+  const versionFor = ({ run_id, preview }: Item) => (upgradedIds.includes(run_id) ? (preview?.version ?? 0) : null);
 
-  async function retry(batch: Item[], reason: string, round: number) {
+  async function retry(batch: Item[], reason: string, attempt: number) {
     const result: Result = { succeeded: [], failed: [] };
     for (const [version, group] of groupBy(batch, versionFor)) {
       const generations = Object.fromEntries(group.map((item) => [item.run_id, item.preview?.current_generation ?? 0]));
-      const body = { run_ids: group.map((item) => item.run_id), version, on_stale, generations, reason };
-      const headers = { "Idempotency-Key": `${key}-${round}-${version}` };
+      // A run that had no plan must not get one unseen.
+      const digests = Object.fromEntries(group.map((item) => [item.run_id, item.preview?.digest ?? "none"]));
+      const body = { run_ids: group.map((item) => item.run_id), version, on_stale, generations, digests, reason };
+      const headers = { "Idempotency-Key": `${key}-${round}-${attempt}-${version}` };
       const { succeeded, failed } = await unwrap(api.POST("/api/v1/bulk/retry", { headers, body }));
       result.succeeded.push(...succeeded);
       result.failed.push(...failed);
@@ -111,12 +120,26 @@ export function BulkRetryDialog({ ids, ...handlers }: Props) {
     return result;
   }
 
-  const submit = (form: FormData) => repeat(items!, (batch, round) => retry(batch, readReason(form), round));
+  async function submit(form: FormData) {
+    const { succeeded, failed } = await repeat(items!, (batch, attempt) => retry(batch, readReason(form), attempt));
+    const changed = failed.filter(({ error }) => error.code === "plan_changed").map(({ run_id }) => run_id);
+    const result = {
+      succeeded: [...earlier.succeeded, ...succeeded],
+      failed: [...earlier.failed, ...failed.filter(({ run_id }) => !changed.includes(run_id))],
+    };
+    if (!changed.length) return result;
+    setRemaining({ ids: changed, round: round + 1, earlier: result });
+    setStaleChoice(undefined);
+    throw new Error(
+      `Retried ${result.succeeded.length} of ${plural(selectedIds.length, "run")}. The plan for the runs above has changed since the preview, so they were not retried.`,
+    );
+  }
+
   const label = `Retry ${plural(ids.length, "run")}`;
   const flows = new Set(outdated.map(({ preview }) => preview!.flow));
   const current = flows.size === 1 ? `v${outdated[0]!.preview!.current_version}` : undefined;
   const effectOf = ({ preview, error }: Item) =>
-    JSON.stringify(error ?? { ...preview, generation: 0, current_generation: 0 });
+    JSON.stringify(error ?? { ...preview, generation: 0, current_generation: 0, digest: "" });
   return (
     <ActionDialog title={`${label}?`} confirm={label} disabled={!items} action={submit} {...handlers}>
       {waiting.length > 0 && (

@@ -1,9 +1,11 @@
+import { useQuery } from "@tanstack/react-query";
 import { useState } from "react";
 import { api, unwrap } from "../../api/client";
-import { ApiError } from "../../api/errors";
-import { ActionDialog } from "../../components";
+import { hasStatus } from "../../api/errors";
+import { ActionDialog, Notice } from "../../components";
+import { forRun } from "../resources";
 import { type DialogProps, readReason, ReasonField, useRunRequest } from "./forms";
-import { type OnStale, StaleChoice } from "./RetryPreview";
+import { ONCE, type OnStale, Paths, StaleChoice } from "./RetryPreview";
 
 export function CancelDialog({ runId, path, onClose }: DialogProps) {
   const request = useRunRequest(runId);
@@ -46,17 +48,32 @@ export function PauseDialog({ runId, onClose }: DialogProps) {
   );
 }
 
+/** Each `round` reads the plan anew. */
+function useResumePreview(runId: string, enabled: boolean, round: number, on_stale?: OnStale) {
+  return useQuery({
+    ...ONCE,
+    enabled,
+    queryKey: ["resume-preview", runId, round, on_stale],
+    queryFn: () => unwrap(api.GET("/api/v1/runs/{run_id}/resume-preview", forRun(runId, { on_stale }))),
+  });
+}
+
 export function ResumeDialog({ runId, isInterrupted, onClose }: DialogProps & { isInterrupted: boolean }) {
   const request = useRunRequest(runId);
-  const [stale, setStale] = useState<string[]>([]);
+  const [round, setRound] = useState(0);
   const [on_stale, setOnStale] = useState<OnStale>();
+  const unsettled = useResumePreview(runId, isInterrupted, round).data;
+  const { data: preview, error } = useResumePreview(runId, isInterrupted, round, on_stale);
   async function resume() {
+    const body = { on_stale, digest: preview!.digest };
     try {
-      await unwrap(api.POST("/api/v1/runs/{run_id}/resume", { ...request, body: { on_stale } }));
-    } catch (error) {
-      if (on_stale || !(error instanceof ApiError) || error.code !== "stale_steps") throw error;
-      setStale(error.message.split("\n", 1));
-      throw new Error("The run was not resumed. Choose what to do about its stale steps.", { cause: error });
+      await unwrap(api.POST("/api/v1/runs/{run_id}/resume", { ...request, body }));
+    } catch (failure) {
+      if (hasStatus(failure, 409)) {
+        setRound(round + 1);
+        setOnStale(undefined);
+      }
+      throw failure;
     }
   }
   const unpause = (form: FormData) =>
@@ -66,12 +83,21 @@ export function ResumeDialog({ runId, isInterrupted, onClose }: DialogProps & { 
       title={`Resume ${runId}?`}
       confirm="Resume run"
       success="Run resumed"
-      disabled={stale.length > 0 && !on_stale}
+      disabled={isInterrupted && (!preview || preview.stale.length > 0)}
       onClose={onClose}
       action={isInterrupted ? resume : unpause}
     >
       <p className="muted">The run continues where it stopped. Finished steps run again only if they are stale.</p>
-      <StaleChoice stale={stale} canRerun value={on_stale} onChange={setOnStale} />
+      {unsettled && (
+        <StaleChoice
+          stale={unsettled.stale}
+          canRerun={unsettled.can_rerun_stale}
+          value={on_stale}
+          onChange={setOnStale}
+        />
+      )}
+      {preview && <Paths title="Will run again" tone="active" paths={preview.rerun} count={preview.rerun.length} />}
+      {error && <Notice tone="danger">{error.message}</Notice>}
       {!isInterrupted && <ReasonField />}
     </ActionDialog>
   );

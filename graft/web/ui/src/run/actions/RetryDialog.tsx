@@ -44,8 +44,8 @@ export function RetryDialog({ runId, path, rerun, since, onClose }: DialogProps 
   const { data: preview, error, isPending } = usePreview(runId, round, { path, version, on_stale });
 
   async function retry(form: FormData) {
-    const generation = preview!.current_generation;
-    const body = { path, version, on_stale, force, generation, since, reason: readReason(form) };
+    const { current_generation: generation, digest } = preview!;
+    const body = { path, version, on_stale, force, generation, digest, since, reason: readReason(form) };
     try {
       await unwrap(api.POST("/api/v1/runs/{run_id}/retry", { ...request, body }));
     } catch (failure) {

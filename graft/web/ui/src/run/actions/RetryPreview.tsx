@@ -18,7 +18,17 @@ export const canUpgrade = (preview: Preview) =>
 /** A run of no stored version may have been started from a file on purpose, so it is not upgraded by default. */
 export const upgradesByDefault = (preview: Preview) => preview.run_version !== null;
 
-function Paths({ title, tone, paths, count }: { title: string; tone: Tone; paths: readonly string[]; count: number }) {
+export function Paths({
+  title,
+  tone,
+  paths,
+  count,
+}: {
+  title: string;
+  tone: Tone;
+  paths: readonly string[];
+  count: number;
+}) {
   if (!count) return null;
   return (
     <div className="field">

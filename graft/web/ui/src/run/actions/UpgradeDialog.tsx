@@ -75,11 +75,15 @@ export function UpgradeDialog({ run, onClose }: { run: Run; onClose: () => void 
       disabled={!check || check.verdict === "refused"}
       onClose={onClose}
       action={async (form) => {
-        const body = { version: check!.version, generation: check!.generation, on_stale, reason: readReason(form) };
+        const { version, generation, digest } = check!;
+        const body = { version, generation, digest, on_stale, reason: readReason(form) };
         try {
           await unwrap(api.POST("/api/v1/runs/{run_id}/upgrade", { ...request, body }));
         } catch (failure) {
-          if (hasStatus(failure, 409)) setRound(round + 1);
+          if (hasStatus(failure, 409)) {
+            setRound(round + 1);
+            setOnStale(undefined);
+          }
           throw failure;
         }
       }}

@@ -2,20 +2,24 @@ import { type FormEvent, useState } from "react";
 import { Async, Button, Dialog, Table } from "../../components";
 import { useFlows } from "../../flows/queries";
 import { formatCount, humanize, plural } from "../../lib/format";
+import { BulkRetryDialog } from "../../run/actions/BulkRetryDialog";
 import { readReason, ReasonField } from "../../run/actions/forms";
 import { ChangedVariables, VersionChoice } from "../../run/actions/RetryPreview";
 import {
   type FailureGroup,
   type Progress,
   type RetryFilter,
+  staleRunIds,
   startProgress,
   useMatches,
   useRetryMatching,
+  withResult,
 } from "./matching";
 import "./retry.css";
 import { RetryReport } from "./RetryReport";
 
 const MAX_GROUPS = 8;
+const MAX_REVIEWED_RUNS = 100;
 
 function Groups({ groups }: { groups: FailureGroup[] }) {
   const others = groups.slice(MAX_GROUPS).reduce((sum, group) => sum + group.count, 0);
@@ -108,10 +112,20 @@ function Confirmation({ filter, onConfirm, onClose }: Props & { onConfirm: (prog
 /** Count the runs that match a filter, retry them once the user confirms, and report the outcome. */
 export function RetryMatchingDialog({ title, filter, onClose }: Props & { title: string }) {
   const { progress, ...retry } = useRetryMatching();
+  const [isChoosing, setChoosing] = useState(false);
+  // The choice needs each run's plan, so it has the dialog that previews and confirms those.
+  if (progress && isChoosing)
+    return (
+      <BulkRetryDialog
+        ids={staleRunIds(progress).slice(0, MAX_REVIEWED_RUNS)}
+        onDone={(result) => retry.run(withResult(progress, result))}
+        onClose={() => setChoosing(false)}
+      />
+    );
   return (
     <Dialog title={progress ? title : `${title}?`} onClose={onClose}>
       {progress ? (
-        <RetryReport progress={progress} {...retry} onClose={onClose} />
+        <RetryReport progress={progress} {...retry} onChoose={() => setChoosing(true)} onClose={onClose} />
       ) : (
         <Confirmation filter={filter} onConfirm={retry.run} onClose={onClose} />
       )}

@@ -2,7 +2,7 @@ import { useState } from "react";
 import { describeProblem } from "../../api/client";
 import { Button, Code, Notice, type Tone } from "../../components";
 import { formatCount, plural } from "../../lib/format";
-import { countHandled, type Progress, repeatProgress } from "./matching";
+import { countHandled, type Progress, repeatProgress, staleRunIds } from "./matching";
 
 /** Runs that were not retried for the same kind of reason. They are one text, since there may be thousands. */
 function NotRetried({ tone, reason, lines }: { tone: Tone; reason: string; lines: string[] }) {
@@ -37,11 +37,12 @@ interface Props {
   error: Error | null;
   run: (progress: Progress) => void;
   stop: () => void;
+  onChoose: () => void;
   onClose: () => void;
 }
 
 /** The progress of a retry of many runs, which accounts for every run that the user confirmed. */
-export function RetryReport({ progress, isRunning, error, run, stop, onClose }: Props) {
+export function RetryReport({ progress, isRunning, error, run, stop, onChoose, onClose }: Props) {
   const { retried, failed, skipped, leftToStarter, cursor } = progress;
   const isComplete = cursor === null;
   // A run that failed while the others were being counted may be retried too.
@@ -49,6 +50,7 @@ export function RetryReport({ progress, isRunning, error, run, stop, onClose }: 
   const remaining = total - countHandled(progress);
   const blocked = failed.filter((failure) => failure.is_blocked);
   const refused = failed.filter((failure) => !failure.is_blocked);
+  const hasStale = staleRunIds(progress).length > 0;
   return (
     <>
       <div className="field">
@@ -94,8 +96,13 @@ export function RetryReport({ progress, isRunning, error, run, stop, onClose }: 
           </Button>
         )}
         {!isRunning && isComplete && failed.length > 0 && (
-          <Button variant="primary" onClick={() => run(repeatProgress(progress))}>
+          <Button variant={hasStale ? undefined : "primary"} onClick={() => run(repeatProgress(progress))}>
             Try the rest again
+          </Button>
+        )}
+        {!isRunning && isComplete && hasStale && (
+          <Button variant="primary" onClick={onChoose}>
+            Review stale steps
           </Button>
         )}
       </div>

@@ -83,6 +83,17 @@ export const repeatProgress = ({ request, total, retried }: Progress): Progress 
   retried,
 });
 
+/** Return the runs that need a choice for their stale steps. */
+export const staleRunIds = ({ failed }: Progress) =>
+  failed.filter(({ error }) => error.code === "stale_steps").map(({ run_id }) => run_id);
+
+/** Return the progress after another request for some of the runs that had failed. */
+export function withResult(before: Progress, { succeeded, failed }: Schemas["BulkResult"]): Progress {
+  const ids = new Set([...succeeded, ...failed.map(({ run_id }) => run_id)]);
+  const others = before.failed.filter(({ run_id }) => !ids.has(run_id));
+  return { ...before, retried: before.retried + succeeded.length, failed: [...others, ...failed] };
+}
+
 /** Retry the next page. It needs no idempotency key, since `ended_before` spares the runs that have been retried. */
 async function retryPage(before: Progress): Promise<Progress> {
   const body = { ...before.request, cursor: before.cursor ?? "" };
