@@ -10,7 +10,7 @@ GR222 and GR223 concern only Python flows, whose statements suggest an order tha
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from graft.expressions import Tree
@@ -128,7 +128,7 @@ def _report_idle_gate(flow: FlowDecl, gate: NodeDecl, follower: NodeDecl, *, is_
     )
 
 
-def _must_be_awaited(flow: FlowDecl, block: BlockDecl, gate: NodeDecl, ancestors: set[NodeDecl]) -> bool:
+def _must_be_awaited(flow: FlowDecl, block: BlockDecl, gate: NodeDecl, ancestors: Iterable[NodeDecl]) -> bool:
     """Return whether a gate can have no purpose but to hold other steps back."""
     is_toml = isinstance(flow.source, TomlSource)
     has_approval = any(step.keys.get("wait") == "approval" for step in _steps_of(gate))
@@ -146,13 +146,12 @@ def _must_be_awaited(flow: FlowDecl, block: BlockDecl, gate: NodeDecl, ancestors
     return not (any(waits) or gate.contained or flow.is_in_app)
 
 
-def _ancestors(node: NodeDecl) -> set[NodeDecl]:
-    ancestors = set[NodeDecl]()
+def _ancestors(node: NodeDecl) -> dict[NodeDecl, None]:
+    ancestors: dict[NodeDecl, None] = {}
     pending = [node]
-    while pending:
-        current = pending.pop()
-        parents = {*current.needed, *current.reads} - ancestors
-        ancestors |= parents
+    for current in pending:
+        parents = [parent for parent in (*current.needed, *current.reads) if parent not in ancestors]
+        ancestors |= dict.fromkeys(parents)
         pending += parents
     return ancestors
 

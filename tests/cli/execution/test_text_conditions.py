@@ -40,6 +40,29 @@ def test_only_a_new_run_refuses_a_spelled_boolean(graft, write, monkeypatch, key
     assert ("cannot compare the boolean" in result.err, Path("deployed").exists()) == (is_new_run, not is_new_run)
 
 
+@pytest.mark.parametrize("is_new_run", [True, False])
+def test_only_a_new_run_refuses_a_sub_flow_with_an_idle_guard(graft, write, monkeypatch, is_new_run):
+    if not is_new_run:
+        monkeypatch.setattr("graft.engine.members.GUARD_RULES", 1000)
+    write(
+        "flow.py",
+        """
+        from graft import fail, flow, shell
+
+        @flow
+        def purge(backups: int):
+            fail("there is no backup").when(backups == 0)
+            shell("touch purged")
+
+        @flow
+        async def main():
+            await purge(1)
+        """,
+    )
+    result = graft("run", "flow.py:main")
+    assert ("no step waits" in result.err or not is_new_run, Path("purged").exists()) == (True, not is_new_run)
+
+
 def test_a_search_compares_params_of_any_type(graft, write):
     write("flow.toml", "params.n.default = '3'\nnodes.a.value = 1")
     graft("run", "flow.toml", "--id", "text")
