@@ -86,6 +86,8 @@ def test_commands_show_select_and_cancel_by_tenant(project):
     explanation = project.graft("explain", "b")[1]
     assert "no worker of the app site" in explanation
     assert "second in line" in explanation
+    assert "no worker of the app site" in project.graft("inbox")[1]
+    assert "4 steps without a worker" in "".join(project.graft("status")[1:])
     assert "globex" in project.graft("runs")[1]
     assert "2 of 2 runs" in "".join(project.graft("cancel", "--tenant", "acme", "--yes")[1:])
     runs = map(json.loads, project.graft("runs", "--where", "status == 'cancelled'", "--json")[1].splitlines())

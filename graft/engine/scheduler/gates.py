@@ -190,7 +190,7 @@ def _line_for(s: State, owner: Run | Step) -> GateLine:
     return GateLine(line_name(owner.concurrency_key, digest(release.encode())), app=app, release=release)
 
 
-def _has_worker(s: State, line: GateLine) -> bool:
+def has_worker(s: State, line: GateLine) -> bool:
     """Return whether a line needs no worker, or has one of its release or of the one that its runs would move to."""
     if line.app not in s.apps:
         return not line.app
@@ -235,7 +235,7 @@ def next_owner(s: State) -> Owner | None:
         heads = [
             (line.is_retry != gate.prefers_retry, head)
             for line in gate.lines
-            if line.turn is None and _has_worker(s, line) and (head := s.keys.head(line.name)) is not None
+            if line.turn is None and has_worker(s, line) and (head := s.keys.head(line.name)) is not None
         ]
         if heads:
             _, (_, owner) = min(heads)
@@ -288,7 +288,7 @@ def may_begin(s: State, owner: Run | Step) -> bool:
     if rate_of(s, owner) is None:
         return True
     gate = find(s, owner.concurrency_key)
-    return (gate is None or _is_clear(s, gate)) and _has_worker(s, _line_for(s, owner))
+    return (gate is None or _is_clear(s, gate)) and has_worker(s, _line_for(s, owner))
 
 
 def begin(s: State, owner: Run | Step) -> None:

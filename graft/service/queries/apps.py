@@ -12,7 +12,7 @@ from graft.namespaces import belongs_to
 from graft.plan.apps import AppRelease, release_key, slot_kind, split_slot_kind
 from graft.plan.named_queues import serving_kinds
 from graft.reasons import parse_reason
-from graft.service.queries.missing_workers import no_worker_reason
+from graft.service.queries.missing_workers import no_worker_reason, unserved_lines
 
 
 def app_views(engine: Engine, namespace: str | None = None) -> list[AppView]:
@@ -59,6 +59,8 @@ def _release_views(engine: Engine) -> dict[AppRelease, ReleaseView]:
         if reason := no_worker_reason(state, lane):
             reasons[own].add(reason)
             stranded_steps[own] += lane.size
+    for line, _ in unserved_lines(state):
+        stranded_steps[AppRelease(line.app, line.release)] += line.size
 
     stored = {AppRelease(record.app, record.release) for record in state.releases.values()}
     members = [member for member in state.members.values() if member.live and not member.standby]

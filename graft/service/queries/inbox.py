@@ -31,6 +31,7 @@ from graft.plan.error_types import MISSING_FILES
 from graft.plan.types import render_type
 from graft.reasons import parse_reason
 from graft.service.queries.deferred_failures import failure_warning
+from graft.service.queries.missing_workers import describe_absence, unserved_lines
 from graft.service.queries.result_use import expected_result
 from graft.service.queries.run_views import notice_path, step_reason
 from graft.statuses import (
@@ -240,6 +241,14 @@ def _stranded_item(view: StateView, paths: Paths, run: Run, steps: Sequence[Step
         since = max(since, app.vacant_since + view.meta().clock_offset)
     text = f"{parse_reason(reason).detail}; {start_worker_hint(unqualified(release.app), reason)}"
     return InboxItem(run.id, run.name, path, "no_worker", text, since)
+
+
+def unserved_gates(state: State, run_id: str) -> Iterator[InboxItem]:
+    """Yield an item for the first run of each line that waits for a worker at a gate, or only for `run_id`."""
+    for line, run in unserved_lines(state):
+        if run_id in ("", run.id):
+            text = f"{describe_absence(line)}; {start_worker_hint(unqualified(line.app))}"
+            yield InboxItem(run.id, run.name, "", "no_worker", text, run.started_wall)
 
 
 def _has_run_agent(values: Values, step: Step) -> bool:

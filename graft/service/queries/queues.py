@@ -15,7 +15,7 @@ from graft.engine.replay_rules import COUNT_RULES
 from graft.engine.run_counts import MINUTE_MS, PERIOD_MINUTES, QUEUED, RUNNING, WAITING
 from graft.engine.state import State
 from graft.namespaces import belongs_to
-from graft.service.queries.missing_workers import no_worker_reason
+from graft.service.queries.missing_workers import no_worker_reason, unserved_lines
 from graft.statuses import FINAL
 
 
@@ -33,6 +33,8 @@ def queue_views(engine: Engine, view: StateView, now: int, namespace: str | None
     for lane in state.lanes.values():
         if no_worker_reason(state, lane):
             unserved[lane.flow] += lane.runs
+    for line, run in unserved_lines(state):
+        unserved[run.name] += line.size
     uncounted = _uncounted_runs(state)
     names = sorted(name for name in {*state.run_counts, *uncounted} if belongs_to(namespace, name))
     queues = (_queue_view(state, view, name, uncounted.get(name, []), now) for name in names)

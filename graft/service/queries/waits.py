@@ -26,8 +26,8 @@ from graft.plan.apps import release_of, start_worker_hint
 from graft.plan.calls import is_function
 from graft.plan.named_queues import DEFAULT_QUEUE, queue_key
 from graft.plan.pools import NO_LIMIT, render_rate
-from graft.service.queries.missing_workers import no_worker_reason
-from graft.statuses import INTERRUPTED, KEY_WAIT, NO_APP_WORKER, POOL_WAIT
+from graft.service.queries.missing_workers import describe_absence, no_worker_reason
+from graft.statuses import INTERRUPTED, KEY_WAIT, POOL_WAIT
 
 if TYPE_CHECKING:
     from graft.api.resources import ResourceView
@@ -200,12 +200,12 @@ class WaitInspector:
 
     def _describe_gate(self, gate: Gate, line: GateLine, turn: str) -> str:
         """Describe what holds up a line. `turn` names the step that is ahead in it, if any."""
-        if gate.opens_at > self.engine.state.meta.wall or not (turn or line.app):
-            return gates.describe(gate.name, gate.rate)
-        if turn:
+        s = self.engine.state
+        if not gates.has_worker(s, line):
+            return f"the key `{gate.name}` admits no run while {describe_absence(line)}"
+        if turn and gate.opens_at <= s.meta.wall:
             return f"the key `{gate.name}` starts its steps in order, and {turn} must start first"
-        reason = f"{NO_APP_WORKER}{unqualified(line.app)}, release {line.release}, is connected"
-        return f"{reason}; {start_worker_hint(unqualified(line.app), reason)}"
+        return gates.describe(gate.name, gate.rate)
 
     def _key_reason(self, key: str, owner: Owner, *, with_position: bool) -> str:
         keys = self.engine.state.keys

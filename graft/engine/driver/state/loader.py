@@ -11,7 +11,7 @@ from graft.engine.commands import Command
 from graft.engine.driver.state.view import StateView, missing_error
 from graft.engine.engine import HASH_KEY
 from graft.engine.operations import handover
-from graft.engine.records import RESULTS, alias_key, run_key
+from graft.engine.records import RESULTS, Gate, alias_key, run_key
 from graft.interfaces import Reader
 
 MAX_RANGE: Final = 1000  # runs
@@ -51,6 +51,8 @@ class Loader:
         """Load a finished or parked run into an empty engine, to try an operation without affecting the real one."""
         self._engine.load(("meta", data) for data in [self._view.get("meta", b"engine")] if data is not None)
         self._load_runs(run, run)
+        gates = {Gate(step.concurrency_key).key() for step in self._engine.state.steps_of_run(run) if step.gate_line}
+        self._engine.load(("meta", data) for key in gates if (data := self._view.get("meta", key)) is not None)
 
     def apply(self, index: int, command: Command) -> Applied:
         """Load the records that `command` needs, and apply it."""

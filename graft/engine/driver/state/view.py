@@ -337,6 +337,10 @@ class StateView:
         for key, _ in self.pages("keys", prefix + start, prefix + stop, group=prefix[:8], reverse=reverse):
             yield key[len(prefix) :]
 
+    def has_gates(self) -> bool:
+        """Return whether anything waits at the gate of a key."""
+        return any(self.pages("meta", b"gate:", b"gate;"))
+
     def lanes(self) -> list[Lane]:
         return [self._decoded("meta", data) for _, data in self.scan("meta", b"lane:", b"lane;")]
 

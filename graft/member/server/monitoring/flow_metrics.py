@@ -28,7 +28,7 @@ from graft.observability.instruments import Labels, Measurements, Registry
 from graft.plan.calls import is_function
 from graft.plan.named_queues import serves
 from graft.service.queries.apps import app_views
-from graft.service.queries.missing_workers import no_worker_reason
+from graft.service.queries.missing_workers import no_worker_reason, unserved_lines
 from graft.service.queries.named_queues import named_queue_views
 from graft.service.queries.queues import queue_views
 from graft.statuses import BAD, FINAL
@@ -262,6 +262,8 @@ class FlowMetrics(MemberObserver):
                 gauges[BLOCKED][*self._labels(lane.flow), "no_worker"] += lane.size
             elif lane.kind == "doubt":
                 gauges[BLOCKED][*self._labels(lane.flow), "uncertain"] += lane.size
+        for line, run in unserved_lines(engine.state):
+            gauges[BLOCKED][*self._labels(run.name), "no_worker"] += line.size
 
     def _sample_apps(self, gauges: Measurements) -> None:
         """Add the gauges of the apps. Only `graft_app_info` names a release, so that releases add few series."""
