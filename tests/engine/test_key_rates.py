@@ -3,9 +3,10 @@
 import pytest
 from attrs import evolve
 
-from graft.engine import batches
+from graft.engine import Engine, batches, steps
 from graft.engine.backlog import rows
-from graft.engine.commands import RULES, PauseQueue, StartRun
+from graft.engine.commands import RULES, PauseQueue, StartRun, decode_command
+from graft.engine.driver.state.loader import Loader
 from graft.engine.records import DAY_MS
 from graft.engine.replay_rules import GATE_RULES
 from graft.engine.scheduler.gates import TOO_LATE
@@ -14,6 +15,7 @@ from graft.plan.actions import GroupAction
 from graft.plan.apps import NO_WORKER, app_base
 from graft.plan.pools import NO_LIMIT
 from tests.engine import test_backlog
+from tests.engine.driver.test_previews import Applying, compare
 from tests.engine.test_backlog import ASYNC, HOUR, Shop
 from tests.engine.test_coalescing import alone
 from tests.simulators.engine import harness, invariants
@@ -346,6 +348,29 @@ def test_idle_keys_are_not_in_memory_and_leave_the_store_in_batches():
     assert stored_gates() == 2
     shop.timers(0)
     assert stored_gates() == 0
+
+
+def test_a_gate_moves_between_memory_and_disk_alike_on_all_members():
+    shop = Shop(limited("task"), slots=100)
+    for count in (1, 3, 1, 2):
+        shop.fill(count)
+        for _ in range(count):
+            shop.sleep(200)
+    compare([decode_command(data) for data in shop.log], ["", "preview", "", "", "preview", "drain", ""])
+
+
+def test_a_preview_can_end_a_step_that_waits_at_a_gate():
+    shop = Shop(limited("task"), slots=100)
+    _, waiter = shop.fill(2)
+    member = Applying()
+    for index, data in enumerate(shop.log, start=1):
+        member.apply(index, decode_command(data))
+        member.overlay.take(member.engine.drain())
+    copy = Engine()
+    Loader(copy, member.view).load_copy(waiter)
+    step = copy.state.steps[waiter, 0, 0]
+    steps.end(copy.state, step, "cancelled")
+    assert not step.gate_line
 
 
 @pytest.mark.parametrize("kind", KINDS)

@@ -83,19 +83,19 @@ def start(s: State, run: Run, command: StartRun, overlap: Concurrency | None) ->
             _enqueue(s, run, overlap)
             return
         s.keys.hold(schedule_key(run.schedule, run.backfill), run_owner(run.no))
-    gates.follow_rate(s, run)
-    # A run that takes results cannot wait, so it starts even without a worker.
-    may_begin = bool(command.reused or command.excluded) or gates.may_begin(s, run)
-    if policy is None or (may_begin and concurrency.check_key(s, run.concurrency_key, policy) == PROCEED):
-        s.record_event(run.no, 0, NONE, "running", "", 1)
-        if policy is not None:
-            _hold_flow_key(s, run)
-            gates.begin(s, run)
-        scope = scopes.create_root(s, run, command.params)
-        scopes.start_root(s, scope, dict(command.reused), frozenset(command.excluded), command.reused_updates)
-        return
-    scopes.create_root(s, run, command.params)
-    _enqueue(s, run, policy)
+    if policy is not None:
+        gates.follow_rate(s, run)
+        # A run that takes results cannot wait, so it starts even without a worker.
+        may_begin = command.reused or command.excluded or gates.may_begin(s, run)
+        if not may_begin or concurrency.check_key(s, run.concurrency_key, policy) != PROCEED:
+            scopes.create_root(s, run, command.params)
+            _enqueue(s, run, policy)
+            return
+        _hold_flow_key(s, run)
+        gates.begin(s, run)
+    s.record_event(run.no, 0, NONE, "running", "", 1)
+    scope = scopes.create_root(s, run, command.params)
+    scopes.start_root(s, scope, dict(command.reused), frozenset(command.excluded), command.reused_updates)
 
 
 def _tenant_of(s: State, name: str) -> str:

@@ -78,6 +78,12 @@ def _save(s: State, gate: Gate) -> None:
     s.watch_gate(gate.name)
 
 
+def _line_of(gate: Gate, owner: Run | Step) -> GateLine:
+    line = gate.line(owner.gate_line)
+    assert line is not None, f"{owner} is not counted in {gate}"
+    return line
+
+
 def _set_line(gate: Gate, line: GateLine) -> None:
     others = tuple(other for other in gate.lines if other.name != line.name)
     gate.lines = (*others, line) if line.size else others
@@ -175,6 +181,7 @@ def _is_exempt(s: State, owner: Run | Step) -> bool:
 
 
 def _is_clear(s: State, gate: Gate) -> bool:
+    """Return whether a newcomer can pass without overtaking anything."""
     return not gate.lines and gate.opens_at <= s.meta.wall
 
 
@@ -214,8 +221,7 @@ def leave(s: State, owner: Run | Step) -> None:
 
 
 def _remove(s: State, gate: Gate, owner: Run | Step) -> None:
-    line = gate.line(owner.gate_line)
-    assert line is not None, f"{owner} is not counted in {gate}"
+    line = _line_of(gate, owner)
     s.keys.queue.discard(line.name, owner_of(owner))
     s.edit(owner)
     owner.gate_line = ""
@@ -238,6 +244,7 @@ def next_owner(s: State) -> Owner | None:
             if line.turn is None and has_worker(s, line) and (head := s.keys.head(line.name)) is not None
         ]
         if heads:
+            # Retries and first attempts alternate. Apart from that, the longest wait wins.
             _, (_, owner) = min(heads)
             return owner
         s.gate_timers.remove(gate.name)
@@ -252,8 +259,7 @@ def take_turn(s: State, step: Step) -> None:
 
 def _give_turn(s: State, step: Step) -> None:
     gate = _edit(s, step)
-    line = gate.line(step.gate_line)
-    assert line is not None, f"{step} is not counted in {gate}"
+    line = _line_of(gate, step)
     line = line._replace(turn=owner_of(step), blocked_since=line.blocked_since or s.meta.now)
     _set_line(gate, line)
     s.edit(step)
@@ -269,9 +275,7 @@ def _give_turn(s: State, step: Step) -> None:
 def return_turn(s: State, step: Step) -> None:
     """Move a queued or stranded step from the ready queue back to its place in its line."""
     gate = _edit(s, step)
-    line = gate.line(step.gate_line)
-    assert line is not None, f"{step} is not counted in {gate}"
-    _set_line(gate, line._replace(turn=None, blocked_since=0))
+    _set_line(gate, _line_of(gate, step)._replace(turn=None, blocked_since=0))
     with s.changing_line(step):
         if step.status != "queued":
             s.move(step, "queue", KEY_WAIT)
@@ -320,6 +324,7 @@ def try_start(s: State, step: Step) -> bool:
 
 
 def _pass(s: State, gate: Gate, owner: Run | Step) -> None:
+    """Close a gate behind an owner that starts."""
     gate.started_us = _next_start_us(s, gate.started_us, gate.rate)
     if (line := gate.line(owner.gate_line)) is not None:
         gate.prefers_retry = not line.is_retry

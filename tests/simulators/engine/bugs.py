@@ -168,10 +168,10 @@ APP_BUGS: Final[tuple[Bug, ...]] = (
     ),
     _bug(
         "41",
-        "the step with the turn starts although another has closed the gate",
-        "scheduler.gates:try_start",
-        "if gate.opens_at <= s.meta.wall:",
-        "if True:",
+        "a start does not close the gate of its key",
+        "scheduler.gates:_pass",
+        "_next_start_us(s, gate.started_us, gate.rate)",
+        "gate.started_us",
     ),
 )
 """The bugs that only the trials of an app can find."""
