@@ -338,10 +338,10 @@ def place_again(s: State, step: Step, *, has_reached_worker: bool) -> None:
     passage = step.passage
     if passage is None:
         return
-    if not step.attempt:
-        step.passage = None  # It is no retry, so it passes the gate under any policy.
     if not has_reached_worker and step.passed_rate is not None and rate_of(s, step) is not None:
         gate = _edit(s, step)
         if gate.started_us == passage.started_us:
             gate.started_us -= interval_us(gate.rate)
             _save(s, gate)
+    if not step.attempt:
+        step.passage = None  # It is no retry, so it passes the gate under any policy.
