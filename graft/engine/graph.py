@@ -333,6 +333,8 @@ def needs_decision(node: Node, level: int) -> bool:
         return True
     if node.computed_limits and limits_at(node, level):
         return True
+    if node.concurrency is not None and node.concurrency.computed_rate is not None and is_item(node, level):
+        return True
     waits = node.priority is not None or node.concurrency is not None
     if (
         waits

@@ -84,7 +84,7 @@ def _expressions(node: Node) -> Iterator[Any]:
     if node.repeat is not None:
         yield node.repeat.until
     if node.concurrency is not None:
-        yield node.concurrency.key
+        yield from (node.concurrency.key, node.concurrency.computed_rate)
     if node.cache is not None:
         yield from node.cache.key
     for attached in (node.undo, node.check):

@@ -10,6 +10,7 @@ from uuid import UUID
 import pytest
 
 import graft
+from graft.errors import GraftError
 from tests.support.waiting import until_sync
 
 app = graft.App("keys")
@@ -41,6 +42,28 @@ def charge(order: Order, region: str = "eu", holds: bool = False):
 @app.task(priority=graft.expression("params.urgency"), timeout=graft.expression("params.limit"))
 def notify(urgency: int, limit: str = "1h"):
     return urgency
+
+
+BY_PLAN = {
+    "key": graft.expression("params.customer"),
+    "rate": graft.expression("{'free': '1/d', 'paid': '1000/s', 'broken': 'often'}[params.plan]"),
+    "when_full": "reject",
+}
+
+
+@app.task(concurrency=BY_PLAN)
+def deliver(customer: str, plan: str):
+    return "sent"
+
+
+@app.flow(concurrency=BY_PLAN)
+async def export(customer: str, plan: str):
+    return "sent"
+
+
+@app.flow
+async def call(customer: str, plan: str, name: str):
+    return await outcome_of({"deliver": deliver, "export": export}[name](customer, plan))
 
 
 async def outcome_of(step):
@@ -107,3 +130,22 @@ def test_calls_take_a_key_in_order_whatever_their_arguments_hold(is_batch):
     for run in runs:
         run.result(timeout=60)
     assert applied == list(range(30))
+
+
+def start(way, customer, plan):
+    """Return "sent" or "rejected" for a start of `deliver` or `export`."""
+    name, _, is_called = way.partition(" ")
+    try:
+        run = call.enqueue(customer, plan, name) if is_called else globals()[name].enqueue(customer, plan)
+        return run.result(timeout=60)
+    except GraftError as error:
+        if "has reached its rate of 1/d" not in str(error):
+            raise
+        return "rejected"
+
+
+@pytest.mark.parametrize("way", ["deliver", "deliver called", "export", "export called"])
+def test_a_rate_is_computed_for_each_start(way):
+    assert [start(way, way, plan) for plan in ("free", "free", "paid", "free")] == ["sent", "rejected"] * 2
+    with pytest.raises(Exception, match=r"`concurrency\.rate` is not a rate"):
+        start(way, way, "broken")

@@ -180,6 +180,8 @@ def _check_concurrency(
         )
     if isinstance(options.get("key"), Expr):
         typing.expect_strings(block, node, [options["key"]], "a concurrency key")
+    if isinstance(options.get("rate"), Expr):
+        typing.type_of(block, node, options["rate"], "string")
     if options.get("when_full") == "cancel_running" and "rate" in options and "limit" not in options:
         flow.report.warning(
             "GR212",
@@ -202,6 +204,8 @@ def _check_concurrency(
 def build_concurrency(options: dict[str, Any] | None) -> Concurrency | None:
     if options is None:
         return None
+    if isinstance(options.get("rate"), Expr):
+        options = {**options, "rate": (1, 1000), "computed_rate": tree(options["rate"])}
     return Concurrency(**{"limit": NO_LIMIT if "rate" in options else 1, **options, "key": tree(options.get("key"))})
 
 

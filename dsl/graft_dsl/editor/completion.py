@@ -32,6 +32,7 @@ from graft_dsl.grammar.shapes import (
     Name,
     OneOf,
     PoolUnits,
+    RateTemplate,
     Shape,
     TemplateText,
     describe_shape,
@@ -41,7 +42,8 @@ CompletionKind = Literal["key", "value", "node", "function", "field", "variable"
 _CHAIN = re.compile(r"(?P<base>(?:nodes\[['\"][^'\"]*['\"]\]|[A-Za-z_]\w*)(?:\.\w+|\[[^\[\]]*\])*)\.(?P<word>\w*)$")
 _WORD = re.compile(r"\w*$")
 _BARE = (Condition, Items)
-_COMPUTED = (TemplateText, Anything, Argv, FilePath, DurationTemplate, DatetimeTemplate, IntegerTemplate, *_BARE)
+_TEMPLATES = (DurationTemplate, DatetimeTemplate, IntegerTemplate, RateTemplate)
+_COMPUTED = (TemplateText, Anything, Argv, FilePath, *_TEMPLATES, *_BARE)
 
 
 @frozen

@@ -35,7 +35,7 @@ from graft_dsl.grammar.shapes import (
     Number,
     OneOf,
     PoolUnits,
-    Rate,
+    RateTemplate,
     Shape,
     TableOf,
     TemplateText,
@@ -129,7 +129,7 @@ CONCURRENCY = Fields(
     {
         "key": KeySpec(TemplateText(), "apply the limits separately to each value of this key"),
         "limit": KeySpec(Integer(1), "how many may be active at once (default: 1, or any number with a `rate`)"),
-        "rate": KeySpec(Rate(), "how often one may start"),
+        "rate": KeySpec(RateTemplate(), "how often one may start"),
         "when_full": KeySpec(
             OneOf(("queue", "reject", "cancel_running"), "queue"),
             "what to do at a limit: wait, reject the new one, or cancel the oldest",

@@ -57,6 +57,7 @@ from graft_dsl.grammar.shapes import (
     OneOf,
     PoolUnits,
     Rate,
+    RateTemplate,
     Shape,
     TableOf,
     Templates,
@@ -257,6 +258,7 @@ _WRITERS: dict[type, Callable[[Any], Schema]] = {
     Duration: lambda shape: _or_template(shape, _DURATION_REF),
     DurationTemplate: lambda shape: {"type": "string"},
     DatetimeTemplate: lambda shape: {"type": "string"},
+    RateTemplate: lambda shape: {"type": "string"},
     Rate: lambda shape: {"type": "string", "pattern": r"^\s*\d+\s*/\s*(s|m|h|d)\s*$"},
     IntegerTemplate: lambda shape: {"anyOf": [_integer_schema(shape), {"type": "string"}]},
     PoolUnits: lambda shape: {

@@ -71,6 +71,10 @@ class Rate(msgspec.Struct, frozen=True):
     """A rate, converted to `(count, milliseconds)`."""
 
 
+class RateTemplate(msgspec.Struct, frozen=True):
+    """A rate or a template."""
+
+
 class IntegerTemplate(msgspec.Struct, frozen=True):
     """A bounded integer or a template."""
 
@@ -212,6 +216,7 @@ Shape = (
     | DurationTemplate
     | DatetimeTemplate
     | Rate
+    | RateTemplate
     | IntegerTemplate
     | PoolUnits
     | MachineResources
@@ -245,6 +250,7 @@ _DESCRIPTIONS: dict[type, str] = {
     DurationTemplate: 'a duration such as "15m", or a template',
     DatetimeTemplate: "a datetime with an offset, such as 2026-12-24T18:00:00+01:00, or a template",
     Rate: 'a rate such as "50/s", "3000/m" or "10/h"',
+    RateTemplate: 'a rate such as "50/s", "3000/m" or "10/h", or a template',
     PoolUnits: "a table of integers by pool name",
     MachineResources: 'a table such as { cpu = 2, memory = "4GiB", gpu = 1 }',
     Tolerance: 'a number of items or a percentage such as "10%"',

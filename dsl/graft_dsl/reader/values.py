@@ -52,6 +52,7 @@ from graft_dsl.grammar.shapes import (
     OneOf,
     PoolUnits,
     Rate,
+    RateTemplate,
     Shape,
     TableOf,
     TemplateText,
@@ -296,7 +297,9 @@ class ValueReader:
             return INVALID
         return self.constant(timestamp.isoformat(), at)
 
-    def rate(self, shape: Rate, value: Any, at: At) -> Any:
+    def rate(self, shape: Rate | RateTemplate, value: Any, at: At) -> Any:
+        if isinstance(shape, RateTemplate) and isinstance(value, str) and "${" in value:
+            return self.template(TemplateText(), value, at)
         if self.reject_template(value, at):
             return INVALID
         text = f"{value}/s" if type(value) is int else value
@@ -702,6 +705,7 @@ _READERS: dict[type, Callable[[ValueReader, Any, Any, At], Any]] = {
     DurationTemplate: ValueReader.duration_template,
     DatetimeTemplate: ValueReader.datetime_template,
     Rate: ValueReader.rate,
+    RateTemplate: ValueReader.rate,
     IntegerTemplate: ValueReader.integer_template,
     PoolUnits: ValueReader.pool_units,
     MachineResources: ValueReader.machine_resources,

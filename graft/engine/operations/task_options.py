@@ -77,7 +77,7 @@ def _plan_in_release(s: State, run: Run) -> PlanGraph | None:
 
 
 def _key(node: Node) -> object:
-    return None if node.concurrency is None else (node.concurrency.key,)
+    return None if node.concurrency is None else (node.concurrency.key, node.concurrency.computed_rate)
 
 
 def _decided(node: Node) -> object:

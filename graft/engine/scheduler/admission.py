@@ -23,7 +23,7 @@ from graft.engine.replay_rules import CALL_KEY_RULES
 from graft.engine.scheduler import coalescing, concurrency, fairness, gates, idle_gates, rate_grants, shared_pools
 from graft.engine.scheduler.concurrency import PROCEED, WAIT
 from graft.engine.scheduler.concurrency_keys import Owner, flow_key, run_owner
-from graft.engine.scheduler.key_limits import limit_of
+from graft.engine.scheduler.key_limits import limit_of, policy_of
 from graft.engine.state import Section, State
 from graft.plan import Concurrency
 from graft.plan.apps import is_same_app
@@ -58,7 +58,9 @@ def start(s: State, run: Run, command: StartRun, overlap: Concurrency | None) ->
     """Start or queue a run that passed `check_admission`. `overlap` is its schedule's policy, if any."""
     policy = s.plans[run.plan].plan.root.concurrency
     if policy is not None:
-        run.concurrency_key = flow_key(run.name, command.key)
+        key, run.computed_rate = policy.split_key(command.key)
+        run.concurrency_key = flow_key(run.name, key)
+        policy = policy.with_rate(run.computed_rate)
     run.priority = command.priority
     run.tenant = command.tenant or _tenant_of(s, command.schedule)
     run.queue = command.queue
@@ -176,9 +178,11 @@ def check_admission(s: State, name: str, command: StartRun, overlap: Concurrency
     policy = s.plans[command.plan].plan.root.concurrency
     if policy is None or (overlap is not None and not _schedule_is_free(s, command, overlap)):
         return None  # checked once it holds the schedule's key
-    verdict = _check_flow_key(s, flow_key(name, command.key), policy, command.schedule)
+    key, rate = policy.split_key(command.key)
+    policy = policy.with_rate(rate)
+    verdict = _check_flow_key(s, flow_key(name, key), policy, command.schedule)
     if verdict == WAIT and (command.reused or command.excluded):
-        holders = concurrency.describe_obstacle(s, flow_key(name, command.key), policy)
+        holders = concurrency.describe_obstacle(s, flow_key(name, key), policy)
         return f"{holders}; a run that takes results of an earlier one cannot wait"
     return None if verdict in (PROCEED, WAIT) else verdict
 
@@ -307,7 +311,7 @@ def _start_queued(s: State, run: Run) -> None:
 
 def _acquire_flow_key(s: State, run: Run) -> bool:
     """Try to acquire the flow's key after a delay or another key. On failure, queue or cancel the run."""
-    policy = s.plans[run.plan].plan.root.concurrency
+    policy = policy_of(s, run.concurrency_key, run_owner(run.no))
     if policy is None:
         return True
     verdict = _check_flow_key(s, run.concurrency_key, policy, run.schedule)

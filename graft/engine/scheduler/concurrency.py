@@ -151,13 +151,15 @@ def acquire_flow_key(s: State, item: tuple[Step, Decision]) -> None:
     flow = called_flow(s, step)
     assert flow.block.concurrency is not None, f"{step} calls a flow without a key"
     assert decision.flow_key is not None, f"the key of {step} was not evaluated"
-    key = flow_key(flow.path[0], decision.flow_key)
+    own_key, rate = flow.block.concurrency.split_key(decision.flow_key)
+    key = flow_key(flow.path[0], own_key)
     if is_held_by_caller(s, step, key):
         s.agenda.append((steps.OPEN, item))
         return
     s.edit(step)
     step.node_key = step.concurrency_key
     step.concurrency_key = key
+    step.computed_rate = rate
     step.is_flow_key = True
     step.holds_key = False
     _request(s, step, flow.block.concurrency, decision)
@@ -178,6 +180,7 @@ def ancestors(s: State, step: Step) -> Iterator[Step]:
 
 def _request(s: State, step: Step, policy: Concurrency, decision: Decision | None) -> None:
     """Apply a policy to a step that needs its `concurrency_key`."""
+    policy = policy.with_rate(step.computed_rate)
     verdict = check_key(s, step.concurrency_key, policy)
     if verdict not in (PROCEED, WAIT):
         step.concurrency_key = ""

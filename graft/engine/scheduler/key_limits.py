@@ -25,12 +25,14 @@ def policy_of(s: State, key: str, owner: Owner) -> Concurrency | None:
     """Return the `concurrency` of the flow or the node whose key an owner needs."""
     run, scope, ordinal = owner
     policy = s.plans[s.runs[run].plan].plan.root.concurrency
+    rate = s.runs[run].computed_rate
     if ordinal != NONE:
         step = s.steps[run, scope, ordinal]
+        rate = step.computed_rate
         policy = s.node_of(step).concurrency
         if step.is_flow_key and key == step.concurrency_key:
             policy = called_flow(s, step).block.concurrency
-    return policy
+    return policy and policy.with_rate(rate)
 
 
 def called_flow(s: State, call: Step) -> BlockGraph:

@@ -25,7 +25,7 @@ from graft.engine.suspects import PAUSED, is_suspect_in
 from graft.formatting import counted
 from graft.namespaces import belongs_to, namespace_of, unqualified
 from graft.plan.actions import WaitAction
-from graft.plan.apps import FIX_RELEASE_HINT, is_worker_loss, release_of, start_worker_hint
+from graft.plan.apps import FIX_RELEASE_HINT, NEEDS_VERSION, is_worker_loss, release_of, start_worker_hint
 from graft.plan.calls import is_function, item_keys_hint, parked_by_exception_hint
 from graft.plan.error_types import MISSING_FILES
 from graft.plan.types import render_type
@@ -171,6 +171,7 @@ def _parked_items(
         if step.release and parks_run:
             cause = parse_reason(step.reason).parking_cause if step.error is None else step.error.title
             text = f"release {step.release} cannot continue it: {cause}; {FIX_RELEASE_HINT}"
+            text = cause if cause.startswith(NEEDS_VERSION) else text
             return InboxItem(run.id, run.name, path, "unreplayable", text, since, parks_run=True)
         reason = step_reason(view, step)
         if parks_run and step.error is not None and (whole := f"{GAVE_UP}: {step.error.title}").startswith(step.reason):

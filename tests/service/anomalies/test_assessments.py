@@ -173,3 +173,12 @@ async def test_overdue_loop_has_no_estimate(member):
     assert await member.seconds_left() == 6
     await member.finish("a[0]", 7, value="again")
     assert await member.seconds_left() is None
+
+
+@pytest.mark.parametrize("nodes", [f"{STEP}concurrency.rate = '6/h'", f"concurrency.rate = '6/h'\n{STEP}"])
+async def test_a_run_that_waits_for_a_key_has_no_estimate(member, nodes):
+    for _ in range(5):
+        member.clock.seconds += 600
+        await member.run(nodes)
+    await member.start(nodes)
+    assert await member.seconds_left() is None

@@ -52,7 +52,7 @@ from graft.plan.computed_limits import limits_at, parse_limit
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.plan.params import limit_problems
 from graft.plan.parts import Selection
-from graft.plan.pools import key_text
+from graft.plan.pools import Concurrency, key_text, parse_rate, render_rate
 from graft.plan.python_types import ValuePath
 from graft.plan.quantities import MAX_DURATION_MS
 from graft.plan.queueing import MAX_PRIORITY
@@ -499,7 +499,20 @@ def with_scheduling(decision: Decision, node: Node, lookup: Lookup, programs: Lo
             raise InvalidValue(ErrorRecord("expression", f"priority: expected {expected}, got {brief_value(priority)}"))
     if node.concurrency is not None and node.concurrency.key is not None:
         key = redact_key(programs[node.concurrency.key](lookup), lookup.secrets())
+    if node.concurrency is not None:
+        key = with_rate(key, node.concurrency, lambda tree: programs[tree](lookup))
     return replace(decision, priority=priority, key=key) if priority or key else decision
+
+
+def with_rate(key: str, policy: Concurrency, evaluate: Callable[[Tree], Any]) -> str:
+    """Add the computed rate, if any, to an evaluated key (`Concurrency.split_key`). Raises ExpressionError."""
+    if policy.computed_rate is None:
+        return key
+    value = exported(evaluate(policy.computed_rate))
+    try:
+        return f"{render_rate(*parse_rate(value if isinstance(value, str) else ''))} {key}"
+    except ValueError as error:
+        raise ExpressionError(f"`concurrency.rate` is {error}", hint=f"it evaluates to {brief_value(value)}") from None
 
 
 def _evaluate_limit(key: str, tree: Tree, lookup: Lookup, programs: LoadingPrograms) -> int:
@@ -527,23 +540,26 @@ def concurrency_key(
 ) -> str:
     """Evaluate the flow's `concurrency.key` for a run that starts at `started` (Unix ms). Raises ExpressionError."""
     concurrency = plan.root.concurrency
-    if concurrency is None or concurrency.key is None:
+    if concurrency is None or (concurrency.key is None and concurrency.computed_rate is None):
         return ""
     started_at = datetime.fromtimestamp(started / 1000, UTC).isoformat(timespec="milliseconds")
     names = {
         "params": escape_input(with_json_forms(params)),
         "run": {"id": run_id, "name": plan.name, "started_at": started_at},
     }
-    key = InputLoader(_reject_large_param).evaluate(
-        compile_tree(concurrency.key), names.__getitem__, strictness=strictness
-    )
-    return redact_key(key, plaintext_secrets(plan.root.params, params))
+
+    def evaluate(tree: Tree) -> Any:
+        return InputLoader(_reject_large_param).evaluate(compile_tree(tree), names.__getitem__, strictness=strictness)
+
+    hidden = plaintext_secrets(plan.root.params, params)
+    key = "" if concurrency.key is None else redact_key(evaluate(concurrency.key), hidden)
+    return with_rate(key, concurrency, evaluate)
 
 
 def _key_of_call(flow: Block, params: Mapping[str, Any], lookup: Lookup, programs: LoadingPrograms) -> str:
     """Evaluate a flow's `concurrency.key` for a call, with the same result as for a run that has these params."""
     assert flow.concurrency is not None, f"{flow.name} has no `concurrency`"
-    if flow.concurrency.key is None:
+    if flow.concurrency.key is None and flow.concurrency.computed_rate is None:
         return ""
     # A run's key is computed from the JSON that was submitted, whereas a call has exact values.
     submitted = dict(params)
@@ -552,13 +568,13 @@ def _key_of_call(flow: Block, params: Mapping[str, Any], lookup: Lookup, program
             with suppress(ExpressionError, ValueError):  # It has no JSON form, which matters only if the key reads it.
                 submitted[param.name] = escape_input(convert(param.type, exported(programs.load(params[param.name]))))
     names = {"params": submitted, "run": {**lookup("run"), "name": flow.name}}
-    value = programs[flow.concurrency.key](names.__getitem__)
+    value = "" if flow.concurrency.key is None else programs[flow.concurrency.key](names.__getitem__)
     key = redact_key(value, plaintext_secrets(flow.params, submitted))
     if key == key_text(exported(value)) and redactor_of(lookup.secrets()).text(key) != key:
         # A digest would differ from the key of a run with the same params.
         title = f"the `concurrency` key of `{flow.name}` would reveal a secret of its caller"
         raise InvalidValue(ErrorRecord("expression", title, "declare the param that it reads as secret"))
-    return key
+    return with_rate(key, flow.concurrency, lambda tree: programs[tree](names.__getitem__))
 
 
 def _reject_large_param(sha256: str, size: int) -> bytes:

@@ -9,7 +9,7 @@ import msgspec
 
 from graft.api.validation import parse_params, validate_run_id
 from graft.engine.commands import Command, DeployFlow, RegisterPlan, StartRun
-from graft.engine.driver.state.evaluation import redact_key
+from graft.engine.driver.state.evaluation import redact_key, with_rate
 from graft.errors import InvalidParams, UsageError
 from graft.expressions import evaluate
 from graft.plan import Plan, encode, plan_hash
@@ -19,10 +19,12 @@ from graft.plan.sim_settings import OtherFlow, OtherRunSpec, Simulation
 def run_key(plan: Plan, id: str, params: dict[str, object]) -> str:
     """Return the concurrency key of a run, or an empty string."""
     bound = plan.root.concurrency
-    if bound is None or bound.key is None:
+    if bound is None:
         return ""
     run = {"id": id, "name": plan.name, "started_at": "2027-01-15T08:00:00.000+00:00"}
-    return redact_key(evaluate(bound.key, {"params": params, "run": run}.__getitem__), frozenset())
+    lookup = {"params": params, "run": run}.__getitem__
+    key = "" if bound.key is None else redact_key(evaluate(bound.key, lookup), frozenset())
+    return with_rate(key, bound, lambda tree: evaluate(tree, lookup))
 
 
 def simulated_base(simulation: Simulation, flow: OtherFlow) -> str:
