@@ -54,6 +54,7 @@ from graft.worker.python.closures import plain_closure_function
 from graft.worker.python.connection_guards import guard_connections, guard_sends
 from graft.worker.python.current_step import PythonStep, current, run_of
 from graft.worker.python.exceptions import classify_exception
+from graft.worker.python.inherited_contexts import hook_inherited_contexts
 from graft.worker.python.invocation import AroundStep, Invocation, Wrappers
 from graft.worker.python.loop_calls import CLOSED_POLL_SECONDS, AsyncioLoop, Call, EventLoop, TrioLoop
 from graft.worker.python.sentry_scopes import isolate_scopes
@@ -98,6 +99,7 @@ class BorrowedProcess:
         elif spec.loop is not None:
             self._loops["asyncio"] = AsyncioLoop(spec.loop)
         prefer_imported_modules()
+        hook_inherited_contexts()
         if spec.is_guarded:
             guard_connections()
 

@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
+from contextvars import Context
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol
@@ -116,7 +117,8 @@ class WorkerThread:
         self._lock = threading.RLock()  # A signal handler may request a stop.
         self._drain_seconds: float | None = None  # set once a stop is requested
         self._wake: Callable[[], object] | None = None  # makes the thread read `_drain_seconds`
-        self._thread = threading.Thread(target=self._run, name=f"graft app {app.name}", daemon=True)
+        # If it inherited the caller's context, all tasks would share mutable values in that, such as `decimal`'s.
+        self._thread = threading.Thread(target=self._run, name=f"graft app {app.name}", daemon=True, context=Context())
         running_workers[self] = None
         self._thread.start()
 

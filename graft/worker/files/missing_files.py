@@ -158,7 +158,7 @@ class FileWatch:
     def note_access(self, kind: str, path: str, exists: bool) -> None:
         """Note an access that a function is about to make. Any thread may call this. Raises StepStopped."""
         if kind == "spawn":
-            self._note_gap("it starts a program")
+            self._note_gap("it starts a program or uses a subinterpreter")
         elif not self._note(_FUNCTION_ACCESSES.get(kind, kind), path, exists=exists):
             return
         if self.problem:

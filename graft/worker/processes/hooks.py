@@ -26,6 +26,7 @@ import os
 import sys
 import threading
 from collections.abc import Callable, Mapping
+from types import SimpleNamespace
 from typing import Any, NoReturn
 
 from graft.worker.logs.streams import descriptor_of
@@ -48,6 +49,14 @@ RESOURCE_TRACKERS = (b"multiprocessing.resource_tracker", b"loky.backend.resourc
 """Process-wide helpers that must not be killed: they remove leaked semaphores and files after Graft exits."""
 FORK_SERVER = b"multiprocessing.forkserver"
 LOKY_WORKER = b"loky.backend.popen_loky_posix"
+
+_SET_VARIABLES = """
+import os, time
+for name in os.environb.keys() - variables.keys() - {tag}:
+    del os.environb[name]
+os.environb.update(variables)
+time.tzset()
+"""
 
 # Arguments of `_posixsubprocess.fork_exec`, by position
 _ARGV, _ENVIRONMENT, _STDOUT, _STDERR, _SETSID, _GROUP, _PREEXEC = 0, 5, 9, 11, 15, 16, 21
@@ -188,8 +197,12 @@ def _wrap_fork(fork: Callable[[], Any]) -> Callable[[], Any]:
 
 
 def _patch_fork_server(module: Any) -> None:
-    """Record the processes that `multiprocessing` starts by default, which are the children of its server."""
+    """Record the processes that `multiprocessing` starts by default, and give them the present variables.
+
+    They are the children of its server, which has the variables of the step that started it.
+    """
     initialize = module.Popen.__init__
+    spawn = module.spawn
 
     def start(popen: Any, process: Any) -> None:
         step = owning_step()
@@ -197,7 +210,24 @@ def _patch_fork_server(module: Any) -> None:
         if step is not None:
             processes_of(step).add(popen.pid)
 
+    def prepare(name: str) -> dict[str, Any]:
+        return {"graft_variables": _Variables(), **spawn.get_preparation_data(name)}
+
     module.Popen.__init__ = start
+    module.spawn = SimpleNamespace(get_preparation_data=prepare)
+
+
+class _Variables:
+    """An object whose unpickling sets a child's variables, before that imports anything, including Graft."""
+
+    def __reduce__(self) -> tuple[object, ...]:
+        step = owning_step()
+        variables = copy_environment()
+        for entry in step.variables if step else ():
+            name, _, value = entry.partition(b"=")
+            variables[name] = value
+        variables.pop(TAG.encode(), None)  # The child keeps the server's.
+        return exec, (_SET_VARIABLES, {"variables": variables, "tag": TAG.encode()})
 
 
 def _wrap_exit(real_exit: Callable[[int], NoReturn], process: int) -> Callable[[int], NoReturn]:
