@@ -12,6 +12,7 @@ stage                 what it does                                     why it is
 `Replication`         fetches missing inputs; replicates outputs       it works on the member's store…
 `Confinement`         applies the namespace's user and executors       …and this moves files between that and the user's
 `RunEnvironments`     finds the local command that the run belongs to  the next stage derives from its environment
+`Turns`               makes the local runs of a flow take turns        it needs the command, and precedes any work
 `PythonEnvironments`  selects the interpreter, and with it the worker  a build runs code as the namespace's user
 `Hits`                settles the hits of cached commands in bulk      last: it needs the workspace and the packages
 ====================  ===============================================  =================================================
@@ -43,6 +44,7 @@ from graft.dispatch.python_environments import PythonEnvironments
 from graft.dispatch.run_environments import RunEnvironments
 from graft.dispatch.stages import Attempt, Pipeline, Stage, Wait
 from graft.dispatch.step_sync import StepSync
+from graft.dispatch.turns import Turns
 from graft.dispatch.workspaces import Workspaces
 from graft.engine.driver.host import Host
 from graft.worker.assignment import Assignment, Outcome
@@ -135,6 +137,7 @@ async def open_pipeline(
             replication,
             confinement,
             environments,
+            None if confinement else Turns(host, nursery, environments),
             PythonEnvironments(host, hosts, jobs, nursery, worker, own),
             hits,
         )

@@ -91,9 +91,19 @@ def processes(zombies: bool = False) -> list[Row]:
 
 
 def parent_of(pid: int) -> int:
-    """Return the parent of a Linux process, or 0 if it has none or is gone."""
+    """Return the parent of a process, or 0 if it has none or is gone."""
+    if not LINUX:
+        return next((parent for process, parent, _ in processes() if process == pid), 0)
     fields = _stat(pid, 2)
     return int(fields[1]) if fields else 0
+
+
+def is_descendant(pid: int, ancestor: int) -> bool:
+    """Return whether a process is a child of another one, or a child of a descendant."""
+    while pid := parent_of(pid):
+        if pid == ancestor:
+            return True
+    return False
 
 
 def children_of(pid: int) -> set[int]:

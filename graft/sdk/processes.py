@@ -44,6 +44,7 @@ from graft.sdk.messages import (
 )
 from graft.storage.lock import LOCK, read_lock_owner
 from graft.use_cases.connections.location import Location
+from graft.usercode.calling_step import calling_run
 
 MAX_WARM: Final = 3  # engines that stay alive without work
 DISCARD_SECONDS: Final = 5.0  # for a test's engine to close, before its process is killed instead of reused
@@ -199,7 +200,10 @@ class EngineProcess:
         with suppress(FileNotFoundError):
             directory = os.getcwd()
         import_path = [os.path.abspath(entry) for entry in sys.path]
-        setup = EngineSetup(location, resumed_flows, os.environ | terminal_variables(), directory, import_path)
+        variables = os.environ | terminal_variables()
+        if (run := calling_run()) is not None:  # As under a command, the runs that a task starts take no turns.
+            variables["GRAFT_RUN_ID"] = run.id
+        setup = EngineSetup(location, resumed_flows, variables, directory, import_path)
         with suppress(ConnectionError):
             self.control.sendall(encode(setup))
 

@@ -61,6 +61,8 @@ def render_project(flow: Flow, directory: Path) -> dict[str, str]:
 
 def _render_flow(flow: Flow) -> str:
     tables = [] if flow.fail_fast else ["fail_fast = false\n"]
+    if flow.theme == "overlap":
+        tables.append("take_turns = false\n")
     tables.append(_table("params.mode", {"type": "string"}))
     outputs = {step.name: _template(_result(step, scope="")) for step in flow.steps}
     if flow.updaters:

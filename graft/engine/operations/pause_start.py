@@ -23,7 +23,12 @@ def pause(s: State, run: Run, kind: str, reason: str, since: int = 0, note: str 
     start = max(run.started_wall, min(since or s.meta.clock, s.meta.clock))
     if s.meta.rules or since:  # release 3d910dd had neither, and recorded no pauses
         run.pauses = (*close_pause(run.pauses, start), (start, 0))[-MAX_PAUSES:]  # it may be paused already
-    run.paused, run.paused_at, run.pause_note = kind, s.meta.now, note
+    run.paused = kind
+    run.pause_note = note
+    if run.turn_wait:  # The pause takes the place of that wait, and so extends the deadlines by both.
+        run.turn_wait = ""
+    else:
+        run.paused_at = s.meta.now
     s.record_event(run.no, 0, NONE, "paused", note or reason, run.generation)
     for step in s.steps_of_run(run.no):
         if step.has_turn:

@@ -285,7 +285,7 @@ def _admit(s: State, owner: Owner) -> None:
 
 def _admit_at_gate(s: State, owner: Owner) -> None:
     record = concurrency.record_of(s, owner)
-    if s.runs[owner[0]].paused or not record.gate_line:
+    if s.runs[owner[0]].is_held or not record.gate_line:
         return  # It has just woken into the review of a forced failover.
     if isinstance(record, Step):
         concurrency.admit_at_gate(s, record)

@@ -150,7 +150,7 @@ def join(s: State, owner: Run | Step) -> None:
     s.edit(owner)
     owner.gate_line = line.name
     # The common case needs no section of its own.
-    has_turn = _has_attempts(s, owner) and _is_clear(s, gate) and not s.runs[owner_of(owner)[0]].paused
+    has_turn = _has_attempts(s, owner) and _is_clear(s, gate) and not s.runs[owner_of(owner)[0]].is_held
     _set_line(gate, line._replace(size=line.size + 1))
     _save(s, gate)
     if isinstance(owner, Step):

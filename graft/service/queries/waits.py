@@ -61,6 +61,8 @@ class WaitInspector:
             return ""
         if step.awaits_peer:
             return self._peer_reason(step, is_thorough=with_position)
+        if shelved is None and (turn_wait := s.run_of(step).turn_wait):
+            return turn_wait
         if step.waits_for:
             return self._key_reason(step.waits_for, key, with_position=with_position)
         if shelved is not None:

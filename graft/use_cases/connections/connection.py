@@ -24,6 +24,7 @@ from typing import IO, TYPE_CHECKING, Final
 
 import trio
 from attrs import evolve
+from msgspec.structs import replace
 
 from graft.api import exit_codes
 from graft.api.operations import Operation, Resume, operation_name
@@ -222,7 +223,7 @@ async def with_service(
         return await _with_ephemeral(location, interrupts, notify, body)
 
     data = Path(location.data)
-    caller = CallerEnvironment.capture()
+    caller = replace(CallerEnvironment.capture(), overlaps_runs=location.overlaps_runs)
     waiting_since: float | None = None
     has_notified = False
     # Both tries fail while the owner is starting or exiting: it holds the lock, but is not listening.

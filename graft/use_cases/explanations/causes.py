@@ -28,6 +28,7 @@ from graft.statuses import (
     CANCELLED_BY_FLOW,
     CHECK_DELAYED,
     DEADLINE,
+    DIRECTORY_WAIT,
     FINAL,
     FINALLY_TIMEOUT,
     INTERRUPTED,
@@ -129,7 +130,7 @@ def _pending(tree: RunTree, step: StepView) -> Iterator[Cause]:
 
 def _queued(tree: RunTree, step: StepView) -> Iterator[Cause]:
     codes = {"pool_wait": "pool", "key_wait": "key", "queue_paused": "queue"}
-    code = codes.get(parse_reason(step.reason).kind, "slot")
+    code = codes.get(parse_reason(step.reason).kind, "run" if step.reason.startswith(DIRECTORY_WAIT) else "slot")
     yield Cause(code, step.reason or "about to start")
     if step.due_at is not None:
         yield Cause("timeout", "times out unless it starts", until=step.due_at)

@@ -13,6 +13,7 @@ from graft.statuses import (
     BETWEEN_ITERATIONS,
     CHECK_DELAYED,
     DEADLINE,
+    DIRECTORY_WAIT,
     FINAL,
     INTERRUPTED,
     SLEEPING,
@@ -123,6 +124,8 @@ class TimeSpent:
                 return "timer"
             case "queued" if not path or reason.kind == "key_wait":  # Any other run waits for its key.
                 return "key"
+            case "queued" if event.reason.startswith(DIRECTORY_WAIT):
+                return "run"
             case "queued":
                 node = self._tree.node(self._tree.steps[path])
                 return "pool" if node is not None and node.uses else "slot"

@@ -34,7 +34,7 @@ from graft.statuses import FINAL
 from graft.use_cases.explanations.outline import plan_path, walk_nodes
 from graft.use_cases.repairs.changes import FileChange
 from graft.use_cases.repairs.overwrites import find_overwrites
-from graft.use_cases.repairs.run_records import Record, RunRecords, off_loop, step_directories, step_directory
+from graft.use_cases.repairs.run_records import RunRecords, off_loop, step_directories, step_directory
 from graft.use_cases.repairs.unrecorded_files import CLOCK_TICK_MS, changed_by_time, literal_inputs, named_references
 from graft.worker.cache.dependencies import changed_observations
 from graft.worker.cache.digests import DIGESTS, fresh_digests
@@ -43,6 +43,7 @@ from graft.worker.cache.footprints import (
     MISSING,
     OWN_LOG,
     FileUse,
+    Record,
     code_digest,
     content_digest,
     decode_footprint,

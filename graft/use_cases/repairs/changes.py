@@ -35,6 +35,7 @@ class FileChange:
         is_inconclusive: True if the result may well be right: an output is merely missing, a listed directory has
             other names, or a later step may have made the change.
         is_in_directory: True if the task names a directory that holds the file, and so may never have opened it.
+        other_run: The run that is known to have made the change, if any.
     """
 
     node: str
@@ -46,6 +47,7 @@ class FileChange:
     is_recorded: bool = False
     is_inconclusive: bool = False
     is_in_directory: bool = False
+    other_run: str = ""
 
     @classmethod
     def of_definition(cls, node: str) -> FileChange:

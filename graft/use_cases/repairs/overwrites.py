@@ -1,19 +1,35 @@
-"""The search for another run that has overwritten a file of a stale step, by comparing their footprints."""
+"""The search for another run that has overwritten a file of a kept step.
+
+For runs that take turns, the evidence is the list of the files that each has left (`graft.worker.files.left_files`).
+For runs that overlap, there are only their footprints.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Collection
+import os
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from attrs import evolve
+
+from graft.api.json_records import walk_steps
 from graft.api.protocol import RunReader
+from graft.api.runs import RunView
 from graft.errors import Denied, UnknownRun
+from graft.expressions.result_reads import find_result_reads
+from graft.plan.artifacts import passed_files
+from graft.use_cases.explanations.outline import plan_path, run_nodes
+from graft.use_cases.repairs.changes import FileChange
 from graft.use_cases.repairs.run_records import RunRecords, off_loop, read_records, step_directories, step_directory
-from graft.worker.cache.footprints import MISSING, content_digest, decode_footprint
+from graft.worker.cache.file_references import normalize
+from graft.worker.cache.footprints import MISSING, Record, content_digest, decode_footprint
 from graft.worker.files.access import AbandonFlag
+from graft.worker.files.left_files import accept_overwrites, find_overwritten
 from graft.worker.files.shared_results import SHARED_BY_DESIGN
+from graft.worker.files.turn_lock import RunIdentity, TurnRecords
 
 MAX_RUNS: Final = 200  # The newest ones are searched.
 
@@ -24,6 +40,53 @@ class Overwrite(NamedTuple):
     step: str
     file: str
     run_id: str
+
+
+async def find_lost_files(records: RunRecords, base: Path, is_discarded: Callable[[str], bool]) -> list[FileChange]:
+    """Return a change for each kept step that has left a file in `base` which a later turn has changed."""
+    run = records.run
+    steps = [(path, record) for path, record in records.footprints if not is_discarded(path)]
+    recorded = {plan_path(path) for path, _ in records.footprints}
+    nodes = run_nodes(run)
+    for step in walk_steps(run.steps):  # Pinned code leaves no footprint. A map stands for the items that are left out.
+        node = nodes.get(plan_path(step.path))
+        has_run = step.status == "succeeded" and (step.attempt or step.left_out) and not is_discarded(step.path)
+        if has_run and node is not None and node.action.is_task and plan_path(step.path) not in recorded:
+            steps.append((step.path, Record(step.path, b"", step.started_at or 0, step.ended_at or 0)))
+    holders = {record.path: path for path, record in steps}
+
+    def search() -> list[FileChange]:
+        changes: dict[str, FileChange] = {}
+        with suppress(OSError):  # This machine has no directory for the evidence.
+            turns = TurnRecords(str(base), run.name)
+            for found in find_overwritten(turns, _identify(run), [record for _, record in steps]):
+                event = f"was {found.verb} by run {found.run_id}"
+                change = FileChange(plan_path(found.step), holders[found.step], found.file, "writes", event)
+                changes.setdefault(change.step, evolve(change, is_recorded=True, other_run=found.run_id))
+        return list(changes.values())
+
+    return await off_loop(search)
+
+
+def accept_files(run: RunView) -> None:
+    """Let a run continue although other runs have overwritten its files so far."""
+    if os.path.isabs(run.flow_base):
+        with suppress(OSError):  # No run has had a turn there.
+            accept_overwrites(TurnRecords(run.flow_base, run.name), _identify(run))
+
+
+def _identify(run: RunView) -> RunIdentity:
+    return RunIdentity(run.run_id, run.started_at)
+
+
+async def is_passed_on(source: RunReader, run: RunView, overwrite: Overwrite) -> bool:
+    """Return whether the later steps get a stored copy of a file."""
+    node = run_nodes(run).get(plan_path(overwrite.step))
+    if node is None or not (reads := find_result_reads(run.plan).get(id(node.action))):
+        return False
+    directory = step_directories(run.plan, Path(run.flow_base)).get(plan_path(overwrite.step), Path(run.flow_base))
+    names = passed_files(await source.output(run.run_id, overwrite.step), reads)
+    return any(normalize(directory / name) == normalize(Path(run.flow_base, overwrite.file)) for name in names)
 
 
 async def find_overwrites(source: RunReader, records: RunRecords, stale: Collection[str]) -> list[Overwrite]:

@@ -30,6 +30,7 @@ from graft.plan.apps import split_app_base
 from graft.statuses import FINAL, MANUAL
 from graft.use_cases.operations.run_versions import uses_version
 from graft.use_cases.repairs.changed_flows import FlowNotice, find_flow_edit, refuse_old_definitions
+from graft.use_cases.repairs.overwrites import accept_files
 from graft.use_cases.repairs.parked import parked_steps
 from graft.use_cases.repairs.retry_preview import check_retry, read_for_retry, read_plan, read_retry_effect
 from graft.use_cases.repairs.stale_steps import (
@@ -51,6 +52,7 @@ class RepairPlan:
         version: The version to which a retry moves the run, if any.
         number: The number of that version, if the user has named a deployed one.
         edit: The change to the flow's file that a retry would ignore.
+        keeps_stale: True if the user has chosen to keep stale steps, including any that only the run itself would find.
     """
 
     request: Resume | Retry | Upgrade
@@ -59,6 +61,7 @@ class RepairPlan:
     version: Deploy | None = None
     number: int = 0
     edit: FlowNotice | None = None
+    keeps_stale: bool = False
 
     @property
     def preview(self) -> RepairPreview:
@@ -123,6 +126,20 @@ class Planner:
             run: For an upgrade, the run, if the caller has read it.
             is_shown: False if nobody previews or confirms the plan. A run that cannot be stale is then not read whole.
         """
+        plan = await self._plan(reader, request, version, run, is_shown=is_shown)
+        # A resume of a run that is not paused only follows it.
+        is_choice = self._check.policy == "keep" and bool(plan.run.paused or not isinstance(request, Resume))
+        return evolve(plan, keeps_stale=is_choice or (isinstance(request, Upgrade) and bool(request.keep)))
+
+    async def _plan(
+        self,
+        reader: RunReader,
+        request: Resume | Retry | Upgrade,
+        version: Deploy | int | None,
+        run: RunView | None,
+        *,
+        is_shown: bool,
+    ) -> RepairPlan:
         match request:
             case Resume():
                 run = await reader.get(request.run_id, brief=True)
@@ -209,6 +226,8 @@ async def carry_out(service: Service, plan: RepairPlan, digest: str = "", *, res
     run_id = request.run_id
     summary = await service.summary(run_id)
     check_generation(run_id, summary.generation, plan.run.generation)
+    if plan.keeps_stale:
+        accept_files(plan.run)
     match request:
         case Upgrade():
             await service.submit(with_stale_steps(request, plan.stale))

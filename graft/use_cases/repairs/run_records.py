@@ -26,23 +26,8 @@ from graft.plan.migration import definition
 from graft.plan.state import validate_update
 from graft.statuses import NOT_SELECTED, REUSED
 from graft.use_cases.explanations.outline import plan_path, root_name, walk_nodes
+from graft.worker.cache.footprints import Inheritance, Record
 from graft.worker.cache.values import digest_of
-
-
-class Record(msgspec.Struct, frozen=True, array_like=True):
-    """The footprint of the step `path`, which ran between two wall times, possibly in an earlier run."""
-
-    path: str
-    footprint: bytes
-    started_at: int
-    ended_at: int
-
-
-class _Inheritance(msgspec.Struct, frozen=True, array_like=True):
-    """The content of `Start.inherited`. `definitions` has the digests of the root nodes that computed the results."""
-
-    records: tuple[Record, ...]
-    definitions: dict[str, bytes]
 
 
 @frozen
@@ -82,9 +67,9 @@ class RunRecords:
             elif record.path.partition("/")[0] in items:
                 records[record.path, record.footprint] = record
         definitions = {root: self._definition(root) for root in sorted(roots)}
-        data = msgspec.msgpack.encode(_Inheritance(tuple(records.values()), definitions))
+        data = msgspec.msgpack.encode(Inheritance(tuple(records.values()), definitions))
         # Without records, the files are compared by their timestamps.
-        return data if len(data) <= MAX_INHERITED_BYTES else msgspec.msgpack.encode(_Inheritance((), definitions))
+        return data if len(data) <= MAX_INHERITED_BYTES else msgspec.msgpack.encode(Inheritance((), definitions))
 
 
 async def read_records(source: RunReader, run: RunView) -> RunRecords:
@@ -105,7 +90,7 @@ async def read_records(source: RunReader, run: RunView) -> RunRecords:
                 unfinished.append(record)
     definitions = None
     with suppress(msgspec.DecodeError):
-        inheritance = msgspec.msgpack.decode(pages[0].inherited, type=_Inheritance)
+        inheritance = msgspec.msgpack.decode(pages[0].inherited, type=Inheritance)
         # A step that has run since has its own records.
         heirs = {step.path for step in _top_steps(run) if step.reason in (REUSED, NOT_SELECTED)}
         for record in inheritance.records:

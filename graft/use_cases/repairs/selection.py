@@ -42,6 +42,7 @@ from graft.use_cases.repairs.reused_types import check_reused_types
 from graft.use_cases.repairs.run_records import RunRecords, read_records, state_updates
 from graft.use_cases.repairs.stale_steps import describe_changes, find_changes, may_rerun_unasked, stale_warnings
 from graft.utilities.suggestions import closest
+from graft.worker.files.left_files import KEEP_ADVICE
 
 MAX_SHOWN_NODES = 8
 
@@ -311,10 +312,16 @@ def _may_rerun_unasked(earlier: RunView, plan: Plan, roots: set[str]) -> bool:
 
 def _stale_error(earlier: RunView, block: Block, changes: list[FileChange], remedy: Callable[[str], str]) -> UsageError:
     edits = {root_name(change.node): change for change in changes}
+    rerun = f"rerun with {remedy(_ordered(block, edits)[0])}"
+    if lost := next((change for change in changes if change.other_run), None):
+        return UsageError(
+            f"{lost.text} {lost.event}, so the results of run {earlier.run_id} cannot be reused",
+            hint=f"{rerun}. {KEEP_ADVICE.format('--accept-changed')}",
+        )
     what = (attrs.evolve(change, node=name, step=name).text for name, change in edits.items())
     return UsageError(
         f"{' and '.join(what)} changed after run {earlier.run_id}, whose results would be reused",
-        hint=f"rerun with {remedy(_ordered(block, edits)[0])}, or reuse the results anyway with --accept-changed",
+        hint=f"{rerun}, or reuse the results anyway with --accept-changed",
     )
 
 

@@ -6,19 +6,16 @@ shows that a later day has replaced it. All that Graft knows is that the same st
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from graft.api.json_records import walk_steps
 from graft.api.protocol import RunReader
 from graft.api.runs import RunView, StepView
+from graft.dispatch.turns import is_unobserved
 from graft.errors import UnknownRun
 from graft.plan import Node
-from graft.plan.actions import ExecAction, PythonAction, RunAction
-from graft.platform import file_tracing
 from graft.use_cases.explanations.outline import plan_path, run_nodes
 from graft.use_cases.repairs.changes import FileChange
-from graft.worker.cache.observed_commands import VARIABLE
 
 
 async def overwritten_steps(source: RunReader, run: RunView, reruns: Callable[[str], bool]) -> list[FileChange]:
@@ -58,17 +55,10 @@ def _unobserved_steps(
     for step in steps:
         node = nodes.get(plan_path(step.path))
         is_kept = step.status == "succeeded" and not reruns(step.path)
-        if is_kept and node is not None and _is_unobserved(node):
+        if is_kept and node is not None and is_unobserved(node):
             yield step
         else:
             yield from _unobserved_steps(step.children, nodes, reruns)
-
-
-def _is_unobserved(node: Node) -> bool:
-    is_observed = node.cache is not None and node.cache.observe
-    if isinstance(node.action, (RunAction, ExecAction)):
-        return not is_observed or os.environ.get(VARIABLE) == "off" or bool(file_tracing.find_obstacle())
-    return isinstance(node.action, PythonAction) and node.action.role == "task" and not is_observed
 
 
 def _latest_activity(run: RunView) -> dict[str, int]:

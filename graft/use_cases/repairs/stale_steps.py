@@ -42,13 +42,14 @@ from graft.statuses import FINAL, NOT_SELECTED, REUSED
 from graft.use_cases.explanations.outline import has_async_flow, plan_path, run_nodes, walk_nodes
 from graft.use_cases.repairs.changed_files import changed_files
 from graft.use_cases.repairs.changes import FileChange
-from graft.use_cases.repairs.overwrites import find_overwrites
+from graft.use_cases.repairs.overwrites import Overwrite, accept_files, find_lost_files, find_overwrites, is_passed_on
 from graft.use_cases.repairs.retry_preview import read_plan, read_retry_effect
 from graft.use_cases.repairs.reused_types import check_reused_types
 from graft.use_cases.repairs.run_records import RunRecords, read_records
 from graft.use_cases.repairs.upgrade_preview import check_same_flow, upgrade_effects
 from graft.use_cases.run_environment.changes import task_variables
 from graft.worker.cache.inherited_variables import counts
+from graft.worker.files.left_files import KEEP_ADVICE
 from graft.worker.files.shared_results import OTHER_RUN
 
 _BOUNDARY: Final = re.compile(r"\[[^\]]*\]|/")
@@ -102,9 +103,12 @@ class StaleSteps:
             keep += " and your edit"
         if all(change.is_in_directory for change in self.unsettled):
             keep += ", which is right for a step that only lists the names"
+        hint = f"{rerun}; {keep} (or set `on_stale` or GRAFT_STALE)"
+        if any(change.other_run for change in self.unsettled):
+            hint = f"{rerun}. {KEEP_ADVICE.format('`--stale keep`')}"
         raise RunConflict(
             f"run {run_id} has stale steps: {'; '.join(problems[:MAX_LISTED])}{more}",
-            hint=f"{rerun}; {keep} (or set `on_stale` or GRAFT_STALE)",
+            hint=hint,
             code=ErrorCode.STALE_STEPS,
         )
 
@@ -140,17 +144,22 @@ async def stale_in_answer(source: RunReader, run_id: str) -> Sequence[FileChange
 
 async def check_approval(source: RunReader, run_id: str, policy: OnStale | None, flags: str = "") -> None:
     """Raise RunConflict if an approval would pass on a file that another run has put in place of the reviewed one."""
-    if policy == "keep" or not (changes := await stale_in_answer(source, run_id)):
+    if not (changes := await stale_in_answer(source, run_id)):
         return
-    records = await read_records(source, await source.get(run_id, summarize=True))
-    if overwrites := await find_overwrites(source, records, {change.step for change in changes}):
-        found = overwrites[0]
-        raise RunConflict(
-            f"the approval was not sent: run {found.run_id} has overwritten {found.file}, which {found.step} wrote",
-            hint=f"to recompute the step, run `graft cancel {run_id}{flags}` and then "
-            f"`graft retry {run_id} --from {quote(found.step)}{flags}`; {STALE_VARIABLE}=keep accepts the file",
-            code=ErrorCode.STALE_STEPS,
-        )
+    run = await source.get(run_id, summarize=True)
+    if policy == "keep":
+        accept_files(run)
+        return
+    overwrites = [Overwrite(change.step, change.file, change.other_run) for change in changes if change.other_run]
+    overwrites += await find_overwrites(source, await read_records(source, run), {change.step for change in changes})
+    for found in overwrites:
+        if not await is_passed_on(source, run, found):
+            raise RunConflict(
+                f"the approval was not sent: run {found.run_id} has overwritten {found.file}, which {found.step} wrote",
+                hint=f"to recompute the step, run `graft cancel {run_id}{flags}` and then `graft retry {run_id} "
+                f"--from {quote(found.step)}{flags}`. {KEEP_ADVICE.format(f'{STALE_VARIABLE}=keep')}",
+                code=ErrorCode.STALE_STEPS,
+            )
 
 
 async def stale_in_upgrade(
@@ -192,7 +201,10 @@ async def find_changes(
     """
     changes: list[FileChange] = []
     if records is not None and base is not None:
-        changes += await changed_files(source, records, base, is_discarded)
+        changes += await find_lost_files(records, base, is_discarded)
+        files = await changed_files(source, records, base, is_discarded)
+        lost = {change.step for change in changes}
+        changes += (change for change in files if change.step not in lost)
         changes += _variable_changes(records, base, check, is_discarded)
     if check.compares_runs and has_local_files(run):
         from graft.use_cases.repairs.shared_directory import overwritten_steps  # lazy: it loads the worker

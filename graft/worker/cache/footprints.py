@@ -83,6 +83,22 @@ Footprint = tuple[FileUse, ...]
 _decode: Final = msgspec.msgpack.Decoder(Footprint).decode
 
 
+class Record(msgspec.Struct, frozen=True, array_like=True):
+    """The footprint of the step `path`, which ran between two wall times, possibly in an earlier run."""
+
+    path: str
+    footprint: bytes
+    started_at: int
+    ended_at: int
+
+
+class Inheritance(msgspec.Struct, frozen=True, array_like=True):
+    """The content of `Start.inherited`. `definitions` has the digests of the root nodes that computed the results."""
+
+    records: tuple[Record, ...]
+    definitions: dict[str, bytes]
+
+
 def encode_footprint(uses: Iterable[FileUse]) -> bytes:
     """Encode a footprint. Even an empty one has a byte, which tells it from one that was not recorded."""
     return msgspec.msgpack.encode(tuple(uses))

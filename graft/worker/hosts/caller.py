@@ -35,6 +35,7 @@ class CallerEnvironment(msgspec.Struct, frozen=True):
     umask: int
     version: str  # the Graft version in that interpreter
     pid: int  # distinguishes commands with equal environments
+    overlaps_runs: bool = False  # the command starts parallel runs on purpose, so they take no turns
 
     def __repr__(self) -> str:
         return f"<environment of process {self.pid}>"  # variables may be secret

@@ -64,6 +64,7 @@ def test_the_suggested_command_retries_the_failed_runs_on_the_current_version(gr
 def test_a_step_is_stale_if_a_later_run_may_have_overwritten_its_files(graft, write, edit):
     flow = """
         name = "orders"
+        take_turns = false
         params.day.type = "date"
         schedules = [{ cron = "@daily", params = { day = "${ schedule.date }" } }]
         nodes.extract = { run = 'eval "$(cat extract)"', env.DAY = "${ params.day }" }

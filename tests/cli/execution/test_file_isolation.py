@@ -154,6 +154,7 @@ def test_items_that_collide_on_an_unpredictable_path_fail(graft, write):
 )
 def test_concurrent_runs_read_their_own_output(tmp_path, options):
     write_flow("""
+        take_turns = false
         [nodes.arrive]
         run = 'touch "here.$GRAFT_RUN_ID"; until [ $(ls here.* | wc -l) = 3 ]; do sleep 0.02; done'
         [nodes.make]

@@ -8,6 +8,7 @@ from tests.support.terminals import Program
 from tests.support.waiting import until_sync
 
 SHARED = """
+take_turns = false
 params.name.type = "string"
 [nodes.write]
 run = 'mkdir -p out; echo 1 > "out/$NAME"'

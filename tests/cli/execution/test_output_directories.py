@@ -106,6 +106,7 @@ def test_items_that_share_a_directory_cost_no_miss(run):
 
 
 DEPLOY = """
+take_turns = false
 params.branch.type = "string"
 [nodes.build]
 env.B = "${ params.branch }"

@@ -10,7 +10,7 @@ from tests.support.matrices import release_except
 from tests.support.terminals import Program
 from tests.support.waiting import until_sync
 
-HEAD = 'graft = 1\nparams.who.type = "string"\noutputs.o = "${ read.out }"\n'
+HEAD = 'graft = 1\ntake_turns = false\nparams.who.type = "string"\noutputs.o = "${ read.out }"\n'
 GATE = 'nodes.gate = { needs = ["make"], wait = "signal" }'
 DECLARED = """run = 'printf $W > data.csv'\nenv.W = "${ params.who }"\noutput = "file"\noutput_path = 'data.csv'"""
 TASKS = """
@@ -101,7 +101,7 @@ def test_naming_a_file_without_reading_it_is_no_conflict(graft, read):
 ASYNC_FLOW = """
 import graft, sharing
 
-@graft.flow
+@graft.flow(take_turns=False)
 async def share(who: str):
     file = await graft.task(sharing.path)(who)
     await graft.signal("gate")

@@ -31,7 +31,8 @@ class Project:
         (self.path / name).write_text("graft = 1\n" * name.endswith(".toml") + textwrap.dedent(text))
 
     def flow(self, first="value = 1", extra=""):
-        self.write("flow.toml", f'name = "flow"\n[nodes.a]\n{first}\n[nodes.b]\nneeds = ["a"]\n{RECORD}\n{extra}')
+        head = 'name = "flow"\ntake_turns = false'
+        self.write("flow.toml", f'{head}\n[nodes.a]\n{first}\n[nodes.b]\nneeds = ["a"]\n{RECORD}\n{extra}')
 
     def graft(self, stage, command, code=0, **env):
         result = graft_process(*command.split(), cwd=self.path, env={"STAGE": stage, **env})

@@ -36,6 +36,7 @@ from tests.support.waiting import until, until_sync
 STEPS = """
     graft = 1
     name = "shop"
+    take_turns = false
     [params.until]
     type = "string"
     default = "go"

@@ -48,6 +48,7 @@ def test_a_process_that_left_the_group_is_killed_before_the_check(tmp_path):
 
 def test_a_killed_attempt_does_not_excuse_the_writes_of_another_run(graft, tmp_path, monkeypatch):
     (tmp_path / "flow.toml").write_text("""
+        take_turns = false
         params.name.type = "string"
         nodes.write = { run = 'echo $NAME > out.txt', env.NAME = "${ params.name }" }
         nodes.read = { needs = ["write"], run = "test -e begun || { touch begun; sleep 100; }; cat out.txt" }

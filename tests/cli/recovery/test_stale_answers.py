@@ -9,6 +9,7 @@ import graft as sdk
 from graft.errors import RunConflict
 
 FLOW = """
+take_turns = false
 params.stage.type = "string"
 [nodes.build]
 run = 'cat app.src > bundle.txt; echo $STAGE >> bundle.txt; echo build >> calls.log'

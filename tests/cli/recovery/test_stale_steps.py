@@ -235,7 +235,7 @@ def test_a_file_that_a_run_with_other_params_has_overwritten(graft, write):
     outage.unlink()
     assert graft("run", "flow.toml", "--region", "us").code == 0
     command = ("run", "flow.toml", "-q", "--region", "eu")
-    assert "error: rows.csv, which extract writes, changed" in graft(*command, "--only", "report").err
+    assert "error: rows.csv, which extract writes, was overwritten" in graft(*command, "--only", "report").err
     assert json.loads(graft(*command, "--from", "report").out) == {"report": "eu"}
     assert graft("run", "flow.toml", "--region", "us").code == 0
     assert json.loads(graft("retry", "eu").out) == {"report": "eu"}

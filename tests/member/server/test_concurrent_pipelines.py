@@ -156,8 +156,7 @@ def alone(tmp_path_factory, run_ids):
     return outputs, environment
 
 
-def test_in_one_local_directory(tmp_path, run_ids, alone, monkeypatch):
-    monkeypatch.setenv("GRAFT_STALE", "keep")  # The runs overwrite each other's files, which would refuse approvals.
+def test_in_one_local_directory(tmp_path, run_ids, alone):
     assert (run_locally(tmp_path, run_ids), pages(tmp_path)) == alone
 
 

@@ -180,7 +180,7 @@ def queue_matches_records(s: State) -> None:
     queued = {
         (step.run, step.scope, step.ordinal)
         for step in s.steps.values()
-        if step.status == "queued" and not s.runs[step.run].paused and not step.waits_for
+        if step.status == "queued" and not s.runs[step.run].is_held and not step.waits_for
     }
     assert set(s.queue) == queued, f"queue {sorted(s.queue)} but queued are {sorted(queued)}"
 
@@ -252,7 +252,7 @@ def concurrency_keys_match_records(s: State) -> None:
             assert not is_held_by_caller(s, step, step.concurrency_key), f"{step} competes with its own caller"
         if step.holds_key:
             holders.setdefault(step.concurrency_key, set()).add(key)
-        if step.waits_for and step.status == "queued" and not s.runs[step.run].paused:
+        if step.waits_for and step.status == "queued" and not s.runs[step.run].is_held:
             waiting.setdefault(step.waits_for, set()).add(key)
     assert holders == {name: set(owners) for name, owners in s.keys.holders.items()}, "index of key holders"
     assert waiting == {name: set(s.keys.waiting(name)) for name in s.keys.queue.lines()}, "index of key waiters"
@@ -391,10 +391,10 @@ def stranded_steps_are_unplaceable(s: State) -> None:
 def every_deadline_has_a_timer(s: State) -> None:
     """Check that every deadline has a timer, including after a failover."""
     for scope in s.scopes.values():
-        if scope.deadline and not s.runs[scope.run].paused:
+        if scope.deadline and not s.runs[scope.run].is_held:
             assert (scope.deadline, scope.run, scope.no, NONE) in s.timers, f"{scope} has no timer"
     for step in _live(s):
-        if step.deadline and not s.runs[step.run].paused:
+        if step.deadline and not s.runs[step.run].is_held:
             assert (step.deadline, step.run, step.scope, step.ordinal) in s.timers, f"{step} has no timer"
 
 
@@ -409,12 +409,12 @@ def no_run_is_stuck(s: State) -> None:
             if step.status in ("ready", "queued", "waiting", "backing_off", "uncertain") or step.member:
                 can_progress = True
             # The timers of a paused run are dropped when they are due, and set again when it resumes.
-            if (step.status == "backing_off" or step.due) and not run.paused:
+            if (step.status == "backing_off" or step.due) and not run.is_held:
                 assert (step.due, step.run, step.scope, step.ordinal) in s.timers, f"{step} has no timer"
             for until in (step.stays_until, step.spares_voters_until):
-                if until and not run.paused:
+                if until and not run.is_held:
                     assert (until, step.run, step.scope, step.ordinal) in s.timers, f"{step} waits for ever"
-            if step.wake and not run.paused:
+            if step.wake and not run.is_held:
                 assert (step.wake, step.run, step.scope, step.ordinal) in s.wakes, f"{step} has no timer"
         # A run that is paused for the review of a failover awaits a user, even with no step left.
         assert can_progress or run.pause_note == MAY_BE_UNDONE, f"{run} is stuck"
@@ -510,6 +510,7 @@ def timers_match_statuses(s: State) -> None:
         assert not scope.deadline or scope.status != "ended", f"{scope} has a deadline"
     for run in s.runs.values():
         assert not run.paused or run.status not in FINAL, f"{run} is paused"
+        assert not run.turn_wait or not (run.paused or run.status in FINAL), f"{run} waits for its turn"
         assert run.paused or not run.pause_note, f"{run} has a pause note but is not paused"
         assert not run.ended_wall or run.status in FINAL, f"{run} has an end"
         assert all(until for _, until in run.pauses[:-1]), f"{run} has overlapping pauses"

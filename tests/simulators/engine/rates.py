@@ -9,7 +9,7 @@ from graft.engine.replay_rules import GATE_RULES
 from graft.engine.state import State
 from graft.plan import Concurrency
 from graft.plan.apps import NO_WORKER
-from graft.statuses import FINAL
+from graft.statuses import DIRECTORY_WAIT, FINAL
 
 MAX_EVEN_RATE = 20  # per second; higher ones start in batches
 
@@ -27,7 +27,8 @@ class RateModel:
         if state.meta.rules < GATE_RULES:
             return
         changes = [effect for effect in applied.effects if isinstance(effect, Happened)]
-        unstarted = {(change.run, *event[:2]) for change in changes for event in change.events if event[3] == NO_WORKER}
+        events = [(change.run, event) for change in changes for event in change.events]
+        unstarted = {(run, *event[:2]) for run, event in events if event[3].startswith((NO_WORKER, DIRECTORY_WAIT))}
         self._latest = {key: start for key, start in self._latest.items() if start[0] not in unstarted}
         for change in changes:
             run = state.runs.get(change.run) or state.shelf.unwritten[change.run].run

@@ -51,6 +51,7 @@ DAILY = {"cron": "@daily", "catch_up": "last", "params": {"day": expression("sch
     hold_alias=False,
     carry_files=False,
     missing_files="fail",
+    take_turns=False,
     retention={"age": "30d"},
 )
 def rest(
