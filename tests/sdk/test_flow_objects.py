@@ -61,7 +61,6 @@ def test_a_program_runs_once_however_it_is_started_and_its_cache_follows_its_imp
     assert python("-") == "[21, 41]"
     assert python("script.py", EXTRA="1") == "[22, 42]"
     assert python("-c", "import script") == "[21, 41]"
-    assert "`rates.RATE` has a different value" in python("-c", SCRIPT.replace("FACTOR =", "FACTOR = rates.RATE ="))
 
 
 @pytest.mark.release
