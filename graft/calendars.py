@@ -11,7 +11,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from datetime import date, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta
 from functools import lru_cache
 from hashlib import blake2b
 from heapq import heappop, heappush
@@ -67,6 +67,15 @@ def describe_cron(text: str) -> str:
         minute, hour, _, month, _ = text.split()
         return describe_cron(f"{minute} {hour} * {month} *")
     return cron.explain()
+
+
+def zone_name(zone: object) -> object:
+    """Return the name of a `ZoneInfo` or of `datetime.UTC`, and any other object as it is."""
+    from zoneinfo import ZoneInfo
+
+    if zone is UTC:
+        return "UTC"
+    return zone.key if isinstance(zone, ZoneInfo) and zone.key else zone
 
 
 def check_zone(name: str) -> None:

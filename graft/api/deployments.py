@@ -199,7 +199,7 @@ class ScheduleView:
         flow_path: For a flow without `name`, the path that tells it from others with the same default name.
         is_dynamic: True if a program has created it, instead of the flow declaring it.
         app: The app of its flow, if any.
-        params: The params that it passes at its next time.
+        params: The params that it passes at its next time. `App.schedules` has them as given, with any expressions.
         rule: Its encoded declaration, for Graft's own use.
         waiting_runs: The number of its runs that wait for an earlier one, a slot or a worker.
         tenant: The tenant of its runs, if any.
@@ -222,7 +222,7 @@ class ScheduleView:
     flow_path: str = ""
     is_dynamic: bool = False
     app: str = ""
-    params: dict[str, Any] = field(factory=dict, hash=False)
+    params: dict[str, Any] = field(factory=dict, eq=False)
     rule: str = field(default="", repr=False)
     problem: str = ""
     tenant: str = ""

@@ -6,13 +6,15 @@ import logging
 import re
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
+from datetime import tzinfo
 from typing import TYPE_CHECKING, Any, Final, TypedDict, get_args
 from uuid import UUID
 
 from graft.api.deployments import ScheduleQuery, ScheduleView
-from graft.api.validation import given_params, validate_values
-from graft.calendars import check_schedule, describe_cron, scheduled_times
+from graft.api.validation import given_params, validate_params
+from graft.calendars import check_schedule, describe_cron, scheduled_times, zone_name
 from graft.errors import ExpressionError, GraftError, InvalidParams, UsageError
+from graft.expressions import evaluate
 from graft.formatting import counted
 from graft.plan import Plan
 from graft.plan.apps import split_app_base
@@ -22,7 +24,6 @@ from graft.plan.python_types import Placeholder
 from graft.plan.quantities import MAX_DURATION_MS
 from graft.plan.queueing import Tenant, parse_queueing
 from graft.plan.trees import Tree
-from graft.values.json_data import to_json
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service
@@ -39,7 +40,7 @@ class ScheduleKeys(TypedDict, total=False):
 
     cron: str | None
     every: Duration | None
-    tz: str | None
+    tz: str | tzinfo | None
     params: Mapping[str, Any] | None
     overlap: Overlap | None
     catch_up: CatchUp | None
@@ -66,7 +67,11 @@ def build_dynamic(flow: str, name: ScheduleName, keys: ScheduleKeys) -> Declared
     given: dict[str, Any] = {key: value for key, value in keys.items() if value is not None}
     if unknown := given.keys() - ScheduleKeys.__annotations__.keys():
         raise UsageError(f"a schedule has no key `{min(unknown)}`", hint=", ".join(ScheduleKeys.__annotations__))
-    for key, kind in (("cron", str), ("tz", str), ("paused", bool), ("params", Mapping)):
+    if "tz" in given:
+        given["tz"] = zone_name(given["tz"])
+        if not isinstance(given["tz"], str):
+            raise UsageError(f"`tz` must be a name such as 'Asia/Tokyo', or a `ZoneInfo`, not {given['tz']!r:.80}")
+    for key, kind in (("cron", str), ("paused", bool), ("params", Mapping)):
         if key in given and not isinstance(given[key], kind):
             raise UsageError(f"`{key}` must be a {kind.__name__}, not {given[key]!r:.80}")
     for key, choices in (("overlap", get_args(Overlap)), ("catch_up", get_args(CatchUp))):
@@ -96,10 +101,12 @@ def _milliseconds(key: str, duration: Duration) -> int:
 
 def _params_tree(params: Mapping[str, Any]) -> Tree:
     """Return the expression for a table of params. Only a param that is a `graft.expression` is evaluated."""
+    from graft.usercode.input_forms import input_form  # lazy: a listing converts no values
+
     entries = []
     for name, value in sorted(params.items(), key=lambda item: str(item[0])):
         tree = getattr(value, "_tree", None) if isinstance(value, Placeholder) else None
-        tree = tree or _constant(to_json(value, f"the param `{name}`"))
+        tree = tree or _constant(input_form(name, value))
         entries.append((("const", str(name)), tree))
     return ("dict", *entries)
 
@@ -108,6 +115,20 @@ def _constant(value: Any) -> Tree:
     if isinstance(value, dict):
         return ("dict", *((("const", key), _constant(item)) for key, item in value.items()))
     return ("list", *map(_constant, value)) if isinstance(value, list) else ("const", value)
+
+
+def params_as_given(schedule: DeclaredSchedule, expression: Callable[[Tree], Any]) -> dict[str, Any]:
+    """Return the params from which `build_dynamic` makes this schedule again. `expression` wraps the computed ones."""
+    return {
+        name: evaluate(tree, lambda _: None) if _is_constant(tree) else expression(tree)
+        for (_, name), tree in schedule.params[1:]
+    }
+
+
+def _is_constant(tree: Tree) -> bool:
+    if tree[0] == "dict":
+        return all(_is_constant(key) and _is_constant(item) for key, item in tree[1:])
+    return all(map(_is_constant, tree[1:])) if tree[0] == "list" else tree[0] == "const"
 
 
 def check_dynamic(schedule: DeclaredSchedule) -> bytes:
@@ -138,7 +159,7 @@ def check_schedule_params(schedule: DeclaredSchedule, plan: Plan, now: int) -> N
                 f"a schedule cannot set the secret param `{param.name}`: anyone who lists schedules would see it",
                 hint="let a task look the secret up",
             )
-    validate_values(plan.root.params, given, f"the flow `{plan.name}` does not accept the schedule's params:", "param")
+    validate_params(plan, given, f"the flow `{plan.name}` does not accept the schedule's params:")
 
 
 def schedule_problem(schedule: DeclaredSchedule, plan: Plan | None, now: int) -> str:

@@ -6,10 +6,11 @@ import json
 import re
 from typing import Any, Final
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from graft.api.runs import RunView
-from graft.plan import Param
+from graft.plan import Param, Plan
+from graft.plan.param_types import param_types
 from graft.plan.quantities import render_measure
 from graft.plan.types import head, render_type, required
 
@@ -22,7 +23,7 @@ class ParamView:
     """A flow param or an approval field.
 
     Attributes:
-        type: Its type as written in a flow, such as `list[int]`.
+        type: Its type as written in a flow, such as `list[int]`, or the Python type of a string, such as `Decimal`.
         kind: The outermost type, which selects the input: `string`, `int`, `float`, `bool`, `date`, `datetime`,
             `duration`, `bytes`, `enum`, `list`, `table`, `record`, `union`, `none` or `any`.
         required: True if it has no default.
@@ -47,6 +48,18 @@ class ParamView:
     default_text: str = ""
 
 
+def flow_param_views(plan: Plan) -> tuple[ParamView, ...]:
+    """Describe the params of a flow. One that is converted from a string is labelled with its Python type."""
+    types = param_types(plan)
+    views = []
+    for param in plan.root.params:
+        view = param_view(param)
+        if view.kind == "string" and param.name in types:
+            view = evolve(view, type=" | ".join(sorted(types[param.name].names)) + "?" * view.nullable)
+        views.append(view)
+    return tuple(views)
+
+
 def param_view(param: Param) -> ParamView:
     inner = required(param.type)
     default = None if param.default is None or param.secret else json.loads(param.default)
@@ -69,10 +82,14 @@ def param_view(param: Param) -> ParamView:
 
 @frozen
 class RunParams:
-    """The params of a run, as a start takes them. `omitted` names those that are secret, very large, or not JSON."""
+    """The params of a run, as a start takes them. `omitted` names those that are secret, very large, or not JSON.
+
+    `texts` has the JSON of each value, for a client whose parser would change it, as JavaScript's does with `1.0`.
+    """
 
     values: dict[str, Any]
     omitted: tuple[str, ...]
+    texts: dict[str, str]
 
 
 def reusable_params(run: RunView) -> RunParams:
@@ -82,4 +99,5 @@ def reusable_params(run: RunView) -> RunParams:
         is_summary = isinstance(value, str) and _SUMMARY.fullmatch(value)
         if name in declared and not (declared[name].secret or is_summary):
             values[name] = value
-    return RunParams(values, tuple(name for name in run.params if name not in values))
+    texts = {name: json.dumps(value, ensure_ascii=False, separators=(",", ":")) for name, value in values.items()}
+    return RunParams(values, tuple(name for name in run.params if name not in values), texts)

@@ -10,6 +10,7 @@ from typing import Any, Final
 import msgspec
 
 from graft.api.bundles import split_base
+from graft.api.malformed_params import malformed_params
 from graft.calendars import check_schedule, local_time, scheduled_date
 from graft.errors import ExpressionError, InvalidParams, PlanError, RunConflict, UsageError
 from graft.expressions import compile_tree, evaluate
@@ -17,7 +18,7 @@ from graft.ids import RUN_ID
 from graft.plan import Param, Plan
 from graft.plan.apps import SCHEME as APP_SCHEME
 from graft.plan.apps import split_app_base
-from graft.plan.deployment import DeclaredSchedule, DeclaredTrigger, check_names
+from graft.plan.deployment import CHANGED_PARAM, DeclaredSchedule, DeclaredTrigger, check_names
 from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.plan.params import limit_problems
 from graft.plan.placement import external_executors
@@ -139,9 +140,14 @@ def decode_params(data: bytes) -> dict[str, Any]:
     return raw
 
 
-def validate_params(plan: Plan, raw: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the flow's params with defaults applied. Raises InvalidParams, listing every problem."""
-    return validate_values(plan.root.params, raw, f"the flow `{plan.name}` cannot start with these params:", "param")
+def validate_params(plan: Plan, raw: Mapping[str, Any], heading: str = "") -> dict[str, Any]:
+    """Return the flow's params with defaults applied. Raises InvalidParams, listing every problem under `heading`."""
+    heading = heading or f"the flow `{plan.name}` cannot start with these params:"
+    values = validate_values(plan.root.params, raw, heading, "param")
+    if problems := malformed_params(plan, values):
+        fields = {name: problem.removeprefix(f"`{name}`: ") for name, problem in problems.items()}
+        raise InvalidParams("\n  - ".join([heading, *problems.values()]), fields=fields)
+    return values
 
 
 def validate_values(params: Iterable[Param], raw: Mapping[str, Any], heading: str, noun: str) -> dict[str, Any]:
@@ -213,7 +219,7 @@ def validate_triggers(triggers: Iterable[DeclaredTrigger]) -> None:
 def scheduled_params(schedule: DeclaredSchedule, plan: Plan, scheduled_at: int) -> dict[str, Any]:
     """Evaluate a schedule's params for one scheduled time. Raises ExpressionError or InvalidParams."""
     heading = f"the schedule `{schedule.name}` has invalid params:"
-    return validate_values(plan.root.params, given_params(schedule, scheduled_at), heading, "param")
+    return validate_params(plan, given_params(schedule, scheduled_at), heading)
 
 
 def given_params(schedule: DeclaredSchedule, scheduled_at: int) -> dict[str, Any]:
@@ -226,6 +232,8 @@ def given_params(schedule: DeclaredSchedule, scheduled_at: int) -> dict[str, Any
     }
 
     def lookup(name: str) -> Any:
+        if name.startswith(CHANGED_PARAM):
+            raise ExpressionError(name, hint="declare the plain JSON that its value was built from")
         if name != "schedule":
             raise ExpressionError(f"the params of a schedule cannot read `{name[:80]}`")
         return context

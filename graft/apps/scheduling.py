@@ -6,13 +6,21 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from attrs import frozen
+from attrs import evolve, frozen
 
-from graft.api.dynamic_schedules import ScheduleKeys, ScheduleName, build_dynamic, check_schedule_params, full_name
+from graft.api.dynamic_schedules import (
+    ScheduleKeys,
+    ScheduleName,
+    build_dynamic,
+    check_schedule_params,
+    full_name,
+    params_as_given,
+)
 from graft.errors import UsageError
-from graft.plan.deployment import DeclaredSchedule
+from graft.plan import Plan
+from graft.plan.deployment import DeclaredSchedule, decode_schedule
+from graft.plan.params import fields_read
 from graft.platform.wall_clock import now_ms
-from graft.programs.params import check_as_json
 from graft.sdk.app_tests import recorder_at
 from graft.sdk.apps import apps_at
 from graft.sdk.arguments import check_caller
@@ -21,8 +29,9 @@ from graft.sdk.django_tests import refuse_start_in_django_test
 from graft.sdk.in_steps import confine
 from graft.sdk.waiters import Waiter
 from graft.use_cases.connections.location import Location, LocationArguments
+from graft.usercode.input_forms import input_form
 from graft.usercode.task_params import task_params
-from graft_dsl.python.app_tasks import TaskFlow, as_flow
+from graft_dsl.python.app_tasks import as_flow, declared_function
 from graft_dsl.python.options import Configured
 from graft_dsl.python.recording import in_async_flow
 from graft_dsl.python.references import Reference
@@ -56,17 +65,27 @@ class Scheduling:
     def _prepare(self, flow_name: str, name: ScheduleName, keys: ScheduleKeys) -> tuple[DeclaredSchedule, str]:
         """Return a valid schedule and the app's base. This may trace the flow and call its validators, so it blocks."""
         deploy = self.deploy_of(flow_name)
-        rule = build_dynamic(deploy.plan.name, name, keys)
+        rule = build_dynamic(deploy.plan.name, name, self._with_json_params(deploy.plan, self.flows[flow_name], keys))
         if any(declared.name == rule.name for declared in deploy.schedules):
             raise UsageError(f"the schedule {rule.name} is declared by its flow", hint="choose another name")
         check_schedule_params(rule, deploy.plan, now_ms())
-        flow = self.flows[flow_name]
-        annotations = task_params(flow.task.function if isinstance(flow, TaskFlow) else flow.function).annotations
-        given = keys.get("params") or {}
-        for param in deploy.plan.root.params:
-            if param.name in given and not isinstance(given[param.name], Reference):
-                check_as_json(param, annotations.get(param.name, Any), given[param.name])
         return rule, str(deploy.base)
+
+    @staticmethod
+    def _with_json_params(plan: Plan, flow: FlowFunction, keys: ScheduleKeys) -> ScheduleKeys:
+        given = keys.get("params")
+        if not isinstance(given, Mapping):
+            return keys
+        annotations = task_params(declared_function(flow)).annotations
+        # These options see the JSON itself, before a model has added its defaults.
+        options = plan.root.concurrency, plan.hooks, plan.root.nodes if plan.root.is_task else ()
+        read_fields = set(fields_read(options))
+        forms = {
+            param.name: input_form(param.name, given[param.name], annotations.get(param.name, Any), read_fields)
+            for param in plan.root.params
+            if param.name in given and not (param.secret or isinstance(given[param.name], Reference))
+        }
+        return {**keys, "params": {**given, **forms}}
 
     async def remove(self, flow: object, name: ScheduleName) -> bool:
         store = await self._store()
@@ -75,7 +94,12 @@ class Scheduling:
     async def views(self, flow: object) -> list[ScheduleView]:
         store = await self._store()
         views = await store.schedules("" if flow is None else self._name_of(flow))
-        return [view for view in views if view.is_dynamic and view.app == self.app]
+        # The values of its next run would stay the same for ever, once a program has saved the schedule again.
+        return [
+            evolve(view, params=params_as_given(decode_schedule(view.rule.encode()), Reference))
+            for view in views
+            if view.is_dynamic and view.app == self.app
+        ]
 
     def _name_of(self, flow: object) -> str:
         """Return the name of a flow or a task. A string stands for itself, since a release may have dropped it."""

@@ -10,7 +10,6 @@ from attrs import frozen
 from graft.async_flows.specs import StartableFlow, StepSpec
 from graft.plan import Plan
 from graft.plan.calls import ParamHistory
-from graft.plan.python_types import PythonType
 from graft.values import Decoder
 from graft.values.encoding import Substitute
 from graft_dsl.python.steps import FlowFunction
@@ -28,8 +27,6 @@ class StartedFlow:
     encoded: str
     base: str
     retention: tuple[int, int] | None
-    # The annotations of its params.
-    param_types: PythonType
     # Converts the stored outputs of a run as `Run.result` does, given the flow's function unless it is a file.
     restore_result: Callable[[FlowFunction | None, Any, Decoder], Any]
 

@@ -1,4 +1,4 @@
-"""Checks of the set-up that the outbox needs.
+"""Checks of a project's settings, mostly of those that the outbox needs.
 
 On SQLite, the relay deletes rows while the project's transactions run. By default, one of those takes the write lock
 only when it first writes, and if it has read by then, SQLite fails it at once instead of letting it wait.
@@ -6,6 +6,7 @@ only when it first writes, and if it has read by then, SQLite fails it at once i
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from django.apps import apps
@@ -47,6 +48,21 @@ def check_outboxes(**options: Any) -> list[checks.CheckMessage]:
     if not _declared_outboxes and all(map(sqlite_warning, connections)):
         aliases = {DEFAULT_DB_ALIAS}
     return [warning for alias in sorted(aliases) if (warning := sqlite_warning(alias)) is not None]
+
+
+def time_zone_warnings(flow: str, schedules: Any) -> Iterator[str]:
+    """Yield a warning for each declared cron whose times would differ in the project's zone, which it ignores."""
+    if not (isinstance(schedules, (list, tuple)) and settings.configured and settings.is_overridden("TIME_ZONE")):
+        return
+    if settings.TIME_ZONE in (None, "UTC", "Etc/UTC"):
+        return
+    for keys in schedules:
+        cron = str(keys.get("cron", "@hourly")) if isinstance(keys, Mapping) and "tz" not in keys else "@hourly"
+        if cron != "@hourly" and cron.split()[1:] != ["*"] * 4:
+            yield (
+                f"the schedule `{cron}` of {flow} is in UTC, although TIME_ZONE is {settings.TIME_ZONE!r}: "
+                'add "tz": settings.TIME_ZONE to it, or "tz": "UTC"'
+            )
 
 
 def sqlite_warning(alias: str) -> checks.CheckMessage | None:

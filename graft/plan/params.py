@@ -86,6 +86,19 @@ def _join_options(values: Iterable[Any]) -> str:
     return f"{', '.join(first)} or {last}" if first else last
 
 
+def fields_read(part: Any) -> Iterator[str]:
+    """Yield the names of the fields that the expressions in a part of a plan select."""
+    match part:
+        case ("attr", inner, str(name)) | ("index", inner, ("const", str(name))):
+            yield name
+            yield from fields_read(inner)
+        case tuple():
+            for item in part:
+                yield from fields_read(item)
+        case _ if has(type(part)):
+            yield from fields_read(astuple(part, recurse=False))
+
+
 def params_read(part: Any) -> Iterator[str]:
     """Yield the names of the params that the expressions in a part of a plan read."""
     match part:

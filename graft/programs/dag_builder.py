@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -78,10 +78,12 @@ def inspection(base: Path | None = None) -> Inspection:
     """Return the hooks through which the compiler inspects the annotations of a flow in the directory `base`."""
     from graft.usercode.annotations import type_tree
     from graft.usercode.functions import PythonFunction, inspect_function
-    from graft.usercode.losses import literal_loss
+    from graft.usercode.input_forms import UNKNOWN, input_form
+    from graft.usercode.losses import is_untyped, literal_loss
     from graft.usercode.param_validators import has_rules
     from graft.usercode.signatures import signature_of
     from graft.usercode.structuring import construct_literal
+    from graft.values.defaults import has_records
     from graft.values.hints import is_json
     from graft_dsl.python.documents import Inspection
 
@@ -102,6 +104,12 @@ def inspection(base: Path | None = None) -> Inspection:
         param = inspected(function).params.get(name) if type(value) in (dict, list) and is_json(value) else None
         return value if param is None else construct_literal(param.annotation, value)
 
+    def as_input(name: str, value: Any, annotation: Any, read_fields: Collection[str]) -> Any:
+        if not has_records(value):
+            return value
+        # Without an annotation, a DAG leaves the conversion to its tasks.
+        return input_form(name, value, UNKNOWN if is_untyped(annotation) else annotation, read_fields)
+
     validation = functools.partial(_validate_key, base)
     return Inspection(
         lambda annotation: type_tree(annotation, argument=True),
@@ -110,6 +118,7 @@ def inspection(base: Path | None = None) -> Inspection:
         has_rules=has_rules,
         loss_of=loss,
         construct=construct,
+        input_form=as_input,
     )
 
 

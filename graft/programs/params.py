@@ -6,7 +6,6 @@ keeps its class and is not validated again. Such a value is uploaded, because a 
 
 from __future__ import annotations
 
-import inspect
 import sys
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
@@ -15,6 +14,7 @@ from typing import Any, Final
 import msgspec
 from attrs import frozen
 
+from graft.api.malformed_params import malformed_params
 from graft.errors import InvalidParams, InvalidText
 from graft.expressions.dataflow import PlanDataflow, uses_pickle
 from graft.plan import Param
@@ -34,7 +34,7 @@ from graft.plan.spilled import INLINE_BYTES, spill
 from graft.plan.tags import HINT, PARAM, escape, escape_input, has_tags, make_tag, tags_in
 from graft.plan.types import convert
 from graft.plan.validators import validated_params
-from graft.programs.param_checks import check_param, invalid_params, malformed_params
+from graft.programs.param_checks import check_param, invalid_params
 from graft.programs.records import Program
 from graft.storage.blobs.payloads import BlobPayloads
 from graft.usercode.by_value.origins import is_importable
@@ -83,7 +83,7 @@ def convert_params(
         return _convert_arguments(program, flow, params, store)
     forms, typed = _json_forms(program, params, store)
     function = flow if isinstance(flow, FlowFunction) else None
-    problems = malformed_params(program.plan, program.param_types, forms)
+    problems = list(malformed_params(program.plan, forms).values())
     is_small = len(msgspec.json.encode(forms)) <= INLINE_BYTES // 2  # quoting can double the size
     validated = validated_params(program.plan.root)
     for param in (param for param in program.plan.root.params if param.name in forms):
@@ -309,19 +309,6 @@ def _check_restored(validator: ParamValidator, value: Any, form: Any) -> list[st
             fields = restored if isinstance(restored, Mapping) else field_values(restored)
             pairs += ((part, fields[key]) for key, part in given.items() if key in fields)
     return []
-
-
-def check_as_json(param: Param, annotation: Any, value: Any) -> None:
-    """Raise InvalidParams unless an annotation accepts the JSON form of a value, and restores the value from it."""
-    validator = ParamValidator("", param.name, annotation, inspect.Parameter.empty)
-    form = to_json(value, f"the param `{param.name}`")
-    try:
-        restored = validator.validate(escape_input(form))
-    except ValueError as error:
-        raise InvalidParams(f"invalid param `{param.name}`: {error}") from None
-    if _has_any(param.type) and not is_json(value) and restored != value:
-        hint = "annotate the parameter with the value's type, or pass plain JSON"
-        raise InvalidParams(f"the param `{param.name}` is stored as JSON, which would change it", hint=hint)
 
 
 def exact_param(value: Any, store: BlobPayloads | None, mapped: Iterable[ValuePath]) -> Any:

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 from attrs import astuple, frozen
 
 from graft.plan.apps import split_app_base
-from graft.plan.python_types import ANY, PythonType
 
 if TYPE_CHECKING:
     from graft.plan import Plan
@@ -30,7 +29,6 @@ class Program:
     retention: RunRetention | None
     is_object: bool  # it comes from a flow object, and not from a file
     is_deployed: bool = False  # the service already has `base`
-    param_types: PythonType = ANY
     schedules: tuple[str, ...] = ()  # the names of those that it declares
 
     @property

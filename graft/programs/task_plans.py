@@ -20,11 +20,14 @@ from graft.errors import UsageError
 from graft.expressions.budget import Strictness
 from graft.plan import Node, Param, Tree
 from graft.plan.actions import PythonAction
+from graft.plan.param_types import with_param_types
 from graft.plan.params import params_read, replace_params
+from graft.plan.python_types import annotated_type
 from graft.plan.signature import Signature
 from graft.plan.task_runs import ALL_PARAMS_ENTRY, APP_MODULE, target_name
 from graft.programs.dag_builder import inspection
 from graft.usercode.functions import inspect_function
+from graft.usercode.param_validators import needs_validator
 from graft.usercode.task_params import TaskParams, task_params
 from graft_dsl.compiler import Compiled, compile_documents
 from graft_dsl.grammar.names import name_problem, sanitize_name
@@ -70,7 +73,14 @@ def compile_task(
         functions[name] = function
         return name
 
-    hooks = evolve(inspection(), target_of=target, signature_of=lambda _: _ANY_ARGUMENTS, validation_of=lambda *_: {})
+    plain = inspection()
+    hooks = evolve(
+        plain,
+        target_of=target,
+        signature_of=lambda _: _ANY_ARGUMENTS,
+        validation_of=lambda *_: {},
+        input_form=lambda name, value, _, read: plain.input_form(name, value, params.annotations.get(name, Any), read),
+    )
     # In an empty context no async flow is running, so the task declares a node.
     documents = Context().run(lambda: write_documents(_record(flow, params), hooks, base))
     compiled = compile_documents(
@@ -88,7 +98,9 @@ def compile_task(
     declared = _declared_params(params, node)
     node = replace_params(node, partial(_read_with_default, params, node.name))
     root = evolve(compiled.plan.root, nodes=(_as_call(node, has_params=True),), params=declared, is_task=True)
-    return evolve(compiled, plan=evolve(compiled.plan, blocks=(root,)))
+    # A worker applies the rules of the other annotations, which may accept any string.
+    types = {name: annotated_type(hint) for name, hint in params.annotations.items() if not needs_validator(hint)}
+    return evolve(compiled, plan=with_param_types(evolve(compiled.plan, blocks=(root,), flow_paths=()), types))
 
 
 def _check_declaration(flow: TaskFlow, params: TaskParams) -> None:

@@ -50,6 +50,7 @@ def main() -> None:
             file for file in files if is_project_code(file) and not (file.startswith(own) or is_system_path(file))
         ]
         reads_clock = any(warning.code == "GR606" for warning in compiled.warnings)
+        reads_clock |= any(document.deploy_problems for document in compiled.documents.values())
         loaded = LoadedFlow.of(compiled)
         if app_flows:
             loaded = loaded.for_app(app_flows[0])

@@ -18,7 +18,6 @@ from graft.errors import GraftError, UsageError
 from graft.plan.apps import app_base
 from graft.plan.calls import is_async
 from graft.platform.launcher import python_command
-from graft.programs.param_checks import param_types
 from graft.programs.records import Program
 from graft.programs.results import ResultType
 from graft.sdk.messages import pop_message
@@ -49,15 +48,13 @@ class LoadedFlow:
 
         path = compiled.path if function is None else Path(function.function.__code__.co_filename)
         path = path.absolute() if path and path.is_file() else None
-        base, types = compiled.base.absolute(), param_types(compiled)
+        base = compiled.base.absolute()
         schedules = tuple(schedule.name for schedule in compiled.schedules)
         if function is not None and function.app is not None:
             base = Path(app_base(function.app.name, function.app.release))
             schedules = ()  # Its workers register them.
         is_object = function is not None
-        program = Program(
-            compiled.plan, base, path, compiled.retention, is_object, param_types=types, schedules=schedules
-        )
+        program = Program(compiled.plan, base, path, compiled.retention, is_object, schedules=schedules)
         return cls(program, ResultType.of(compiled, function), render(compiled.warnings) if compiled.warnings else "")
 
     def for_app(self, flow: AppFlow) -> LoadedFlow:

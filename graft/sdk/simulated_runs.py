@@ -146,7 +146,7 @@ def _compile(flow: object) -> Program | None:
     if isinstance(flow, FlowFunction):
         started = compile_started_flow(flow, code.base, code, app_name=code.app)
         plan = code.plan_to_start(started.plan)
-        return Program(plan, Path("/"), None, None, is_object=True, param_types=started.param_types)
+        return Program(plan, Path("/"), None, None, is_object=True)
     deployed = simulations[-1].deployed(str(flow))
     return None if deployed is None else Program(deployed[0], Path(deployed[1]), None, None, is_object=False)
 

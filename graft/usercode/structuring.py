@@ -16,6 +16,7 @@ import typing
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import datetime, timedelta
+from enum import EnumType
 from numbers import Integral, Real
 from pathlib import PurePath
 from typing import Any
@@ -23,6 +24,7 @@ from typing import Any
 import attrs
 import msgspec
 
+from graft.errors import InvalidParams
 from graft.plan.python_types import (
     DICTS,
     annotated_type,
@@ -35,6 +37,7 @@ from graft.plan.python_types import (
 from graft.usercode.annotations import class_fields
 from graft.usercode.secret import Secret
 from graft.utilities.type_hints import signature
+from graft.values.json_data import to_json
 
 Converter = Callable[[Any], Any]
 IsInstance = Callable[[type], bool | None]
@@ -75,7 +78,7 @@ def _needs_descent(annotation: Any, seen: tuple[Any, ...]) -> bool:
         return not is_model(cls)
     if annotation in seen or not (cls in UNIONS or isinstance(cls, type)):
         return False
-    if cls in UNIONS:
+    if cls in UNIONS or isinstance(cls, EnumType):  # msgspec converts an enum only of ints or of strings
         if not _is_supported(annotation):
             return True
     elif parts and class_kind(cls) in ("list", "set", "dict"):  # msgspec would leave these items or keys as JSON
@@ -86,6 +89,15 @@ def _needs_descent(annotation: Any, seen: tuple[Any, ...]) -> bool:
             return True
         parts = tuple(fields.values())
     return any(_needs_descent(part, (*seen, annotation)) for part in parts)
+
+
+def _enum_member(cls: Any, value: Any, location: str) -> Any:
+    """Return the member of an enum that has a JSON form."""
+    for member in cls:
+        with suppress(InvalidParams):  # Its value has none.
+            if member is value or to_json(member.value, "the value") == value:
+                return member
+    raise ValueError(at_location(f"Invalid enum value {value!r:.60}", location))
 
 
 def _is_path(annotation: Any) -> bool:
@@ -158,6 +170,9 @@ class Structurer:
             return self._member(args, value, location)
         if is_pydantic_type(cls) and not is_model(cls):
             return validate_pydantic(annotation, value, is_json=True, location=location)
+
+        if isinstance(cls, EnumType):
+            return _enum_member(cls, value, location)
 
         kind = class_kind(cls)
         fields = field_annotations(cls)

@@ -10,7 +10,7 @@ import dataclasses
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, Literal, NamedTuple, get_args, get_origin
 
 import attrs
 import msgspec
@@ -88,6 +88,21 @@ def default_paths(value: Any) -> list[FieldPath]:
     return [
         (*path, field.key) for path, record in _records(value) if path is not None for field in default_fields(record)
     ]
+
+
+def unset_paths(value: Any) -> list[FieldPath]:
+    """Return those of the `default_paths` that a pydantic model has not set. A union needs its tag, so that stays."""
+    return [
+        (*path, field.key)
+        for path, record in _records(value)
+        if path is not None and is_model(type(record))
+        for field in default_fields(record)
+        if field.name not in record.model_fields_set and not _is_tag(type(record).model_fields[field.name].annotation)
+    ]
+
+
+def _is_tag(annotation: Any) -> bool:
+    return get_origin(annotation) is Literal and len(get_args(annotation)) == 1
 
 
 def changed_fields(value: Any) -> tuple[str, ...]:

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from datetime import date, timedelta
 from decimal import Decimal
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -55,13 +56,17 @@ def test_create_replace_list_and_remove_in_a_test(record):
     app = site()
     with app.testing(record=record):
         for _ in range(2):
-            app.schedule("report", name="acme", cron="0 6 * * 1", tz="Asia/Tokyo", params={"customer": "${ 1 }"})
+            app.schedule(
+                "report", name="acme", cron="0 6 * * 1", tz=ZoneInfo("Asia/Tokyo"), params={"customer": "${ 1 }"}
+            )
         app.schedule("report", 42, every="1s", params={"customer": "other"})
         params = {"customer": CUSTOMER, "day": graft.expression("schedule.date"), "format": Format(2)}
         app.schedule(app.flows["invoice"], CUSTOMER, cron=LEAP_DAY, params=params, paused=True)
         assert [view.local_name for view in app.schedules()] == [str(CUSTOMER), "42", "acme"]
         [view] = app.schedules("invoice")
-        assert (view.params["format"], view.params["day"][4:], view.next_at) == ({"pages": 2}, "-02-29", None)
+        assert (view.params["format"], view.next_at) == ({"pages": 2}, None)
+        app.schedule("invoice", CUSTOMER, cron=LEAP_DAY, params=view.params, paused=True)
+        assert app.schedules("invoice")[0].rule == view.rule
 
         app.schedule("report", 42, every="2s", params={"customer": "other"})
         other, acme = app.schedules("report")
@@ -90,7 +95,7 @@ def test_an_async_flow_and_a_dag_take_typed_params_and_a_task_may_schedule():
         sign_up.enqueue(CUSTOMER).result()
         app.schedule(planned, 1, every=timedelta(days=1), params={"day": date(2024, 1, 1), "format": {"pages": 1}})
         assert [view.params["format"] for view in app.schedules()] == [{"pages": 1}, {"pages": 2}]
-        with pytest.raises(UsageError, match="expected int"):
+        with pytest.raises(UsageError, match="`format`: Expected `int`"):
             app.schedule(printed, 2, every="1d", params={"format": {"pages": "many"}, "customer": CUSTOMER})
 
 

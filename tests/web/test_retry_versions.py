@@ -275,7 +275,7 @@ async def test_a_run_from_a_file_has_no_version(api):
 async def test_the_params_to_run_again_omit_secret_and_large_values(api):
     declared = "[params]\nn.type = 'int'\nkey = { type = 'string', secret = true }\ntext.type = 'string'\n"
     await api.run(declared + "[nodes.a]\nvalue = 1", params={"n": 2, "key": "hunter2", "text": "x" * (7 << 20)})
-    assert await api.read("/runs/r/params") == {"values": {"n": 2}, "omitted": ["key", "text"]}
+    assert await api.read("/runs/r/params") == {"values": {"n": 2}, "omitted": ["key", "text"], "texts": {"n": "2"}}
 
 
 async def test_the_diff_of_a_file(api):

@@ -144,6 +144,9 @@ CODES: tuple[Code, ...] = (
         An async flow is replayed, and the current time or a random number would differ each time. Use `graft.now()`,
         `graft.random()` or `graft.uuid4()`. A `def` flow runs once, at compile time, so the value becomes a constant in
         the plan, shared by every scheduled run. In either kind, you can move the call into a task, or pass a param.
+
+        A param's default is computed once too. That is right for a run from the file, but an error in `graft deploy`
+        and `graft schedule add`, which would freeze it, and a warning in an app.
         """,
         """
         from datetime import date

@@ -13,7 +13,7 @@ import ast
 import enum
 import inspect
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import suppress
 from types import ModuleType
 from typing import Any, Final, NamedTuple
@@ -326,11 +326,11 @@ def find_nondeterministic_calls(function: Callable[..., Any]) -> Iterator[tuple[
     """Yield the source text and position of each nondeterministic call."""
     code = function.__code__
     if _NAMES.isdisjoint(code.co_names) and not any(
-        _is_nondeterministic(global_value(function.__globals__, name)) for name in code.co_names
+        is_nondeterministic(global_value(function.__globals__, name)) for name in code.co_names
     ):
         return
     for node in nodes_of(function):
-        if isinstance(node, ast.Call) and _is_nondeterministic(resolve_name(node.func, function.__globals__)):
+        if isinstance(node, ast.Call) and is_nondeterministic(resolve_name(node.func, function.__globals__)):
             yield ast.unparse(node.func), span_of(node)
 
 
@@ -343,9 +343,11 @@ def resolve_name(node: ast.expr, names: dict[str, Any]) -> Any:
     return None
 
 
-def _is_nondeterministic(target: Any) -> bool:
+def is_nondeterministic(target: Any, modules: Container[str] = NONDETERMINISTIC) -> bool:
+    """Return whether an object is a nondeterministic function of one of `modules`."""
     if isinstance(target, (ModuleType, type)) or not callable(target):
         return False
     owner = getattr(target, "__module__", None) or getattr(getattr(target, "__self__", None), "__module__", None)
-    known = NONDETERMINISTIC.get(str(owner).partition(".")[0], frozenset())
+    module = str(owner).partition(".")[0]
+    known = NONDETERMINISTIC[module] if module in modules else frozenset()
     return known is ALL or getattr(target, "__name__", "") in known

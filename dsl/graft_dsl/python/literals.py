@@ -133,6 +133,11 @@ class LiteralTracer:
         return []
 
 
+def trees_in(value: Any) -> Iterator[Any]:
+    """Yield the expressions in a literal."""
+    return (part._tree for part in _walk(value) if isinstance(part, Reference))
+
+
 def _table(value: Any) -> Mapping[Any, Any]:
     return value if isinstance(value, Mapping) else {}
 

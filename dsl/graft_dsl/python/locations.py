@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from attrs import define, field, frozen
 
-from graft.plan.python_types import ANY, PythonType
+from graft.plan.python_types import PythonType
 from graft.plan.signature import Signature
 from graft_dsl.diagnostics import DiagnosticReport, Part, Severity, SourceLocation
 from graft_dsl.python.recording import CallSite
@@ -65,9 +65,11 @@ class WrittenDocument:
     problems: tuple[WrittenProblem, ...] = ()
     signatures: dict[str, Signature] = field(factory=dict)  # for commands that do not import the tasks
     result_shape: Any = None  # the containers that the flow function returns
-    param_types: PythonType = ANY  # the plan has only the types of their JSON forms
+    param_types: dict[str, PythonType] = field(factory=dict)  # the plan has only the types of their JSON forms
     app: str = ""  # the name of the app that the flow belongs to
     module: str = ""  # the module from which the flow was loaded, unless it was given as an object
+    # The errors that matter only if the flow is deployed or scheduled. A run from its source is right.
+    deploy_problems: tuple[WrittenProblem, ...] = ()
 
 
 @define(eq=False)
@@ -179,8 +181,9 @@ class _Module:
 
     def _definition(self, location: WrittenLocation, rest: Path, part: Part) -> Position | None:
         """Locate a function's name, parameter or return value."""
+        kinds = (ast.FunctionDef, ast.AsyncFunctionDef) if rest == ("default",) else (ast.FunctionDef,)
         for node in self.nodes:
-            if not isinstance(node, ast.FunctionDef) or node.name != location.function:
+            if not isinstance(node, kinds) or node.name != location.function:
                 continue
             if min([node.lineno, *(child.lineno for child in node.decorator_list)]) != location.position[0]:
                 continue

@@ -37,6 +37,17 @@ def definition_of(function: Callable[..., Any]) -> Definition | None:
     return None
 
 
+def top_level_values(function: Callable[..., Any]) -> dict[str, ast.expr]:
+    """Return the expression that the module of a function last assigns to each global before defining it."""
+    values = {}
+    for node in _statements(text_of(function)):
+        match node:
+            case ast.Assign([ast.Name(name)], value) | ast.AnnAssign(ast.Name(name), _, ast.expr() as value):
+                if node.col_offset == 0 and node.lineno < function.__code__.co_firstlineno:
+                    values[name] = value
+    return values
+
+
 def statements_at(file: str, line: int) -> list[ast.stmt]:
     """Return the statements that contain a line, the outermost first; none if the file cannot be parsed."""
     statements = _statements("".join(linecache.getlines(file)))

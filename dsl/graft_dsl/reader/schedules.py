@@ -69,18 +69,19 @@ def _check_times(flow: FlowDecl, schedule: StartRuleDecl) -> None:
 
 
 def build_schedules(flow: FlowDecl) -> tuple[DeclaredSchedule, ...]:
-    return tuple(_schedule(flow.name, schedule.keys) for schedule in flow.schedules)
+    return tuple(_schedule(flow, schedule) for schedule in flow.schedules)
 
 
-def _schedule(flow: str, keys: dict[str, Any]) -> DeclaredSchedule:
+def _schedule(flow: FlowDecl, schedule: StartRuleDecl) -> DeclaredSchedule:
+    keys = schedule.keys
     return DeclaredSchedule(
-        name=f"{flow}:{keys['name']}" if "name" in keys else flow,
+        name=f"{flow.name}:{keys['name']}" if "name" in keys else flow.name,
         cron=" ".join(keys.get("cron", "").split()),
         tz=keys.get("tz", "UTC"),
         every_ms=keys.get("every", 0),
         overlap=keys.get("overlap", "skip"),
         catch_up=keys.get("catch_up", "none"),
         jitter_ms=keys.get("jitter", 0),
-        params=params_tree(keys),
+        params=params_tree(flow, schedule),
         paused=keys.get("paused", False),
     )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from graft.plan.deployment import CHANGED_PARAM
 from graft.plan.trees import Tree
 from graft.plan.types import render_type
 from graft_dsl.checks.arguments import constant_problems
@@ -76,7 +77,13 @@ def check_params(flow: FlowDecl, typing: ExpressionTyper, rule: StartRuleDecl, n
         )
 
 
-def params_tree(keys: dict[str, Any]) -> Tree:
-    """Return the expression for a rule's table of params."""
-    items = keys["params"].items if "params" in keys else {}
-    return (*EMPTY, *((("const", name), expr.tree) for name, expr in items.items()))
+def params_tree(flow: FlowDecl, rule: StartRuleDecl) -> Tree:
+    """Return the expression for a rule's table of params. One that JSON would change keeps the rule from firing."""
+    items = rule.keys["params"].items if "params" in rule.keys else {}
+    document = getattr(flow.source, "document", None)  # of a Python flow
+    refused = {problem.at for problem in document.deploy_problems} if document else set()
+    trees = {
+        name: ("var", CHANGED_PARAM + name) if (*rule.at, "params", name) in refused else expr.tree
+        for name, expr in items.items()
+    }
+    return (*EMPTY, *((("const", name), tree) for name, tree in trees.items()))

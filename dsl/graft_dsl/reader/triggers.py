@@ -6,7 +6,7 @@ import glob
 import os
 import re
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
 from graft.errors import ExpressionError
 from graft.expressions import Tree, walk
@@ -150,7 +150,7 @@ def _header_name(tree: Tree) -> str | None:
 
 
 def build_triggers(flow: FlowDecl) -> tuple[DeclaredTrigger, ...]:
-    return tuple(_trigger(flow, trigger.keys) for trigger in flow.triggers)
+    return tuple(_trigger(flow, trigger) for trigger in flow.triggers)
 
 
 def _secret(flow: FlowDecl, name: str) -> DeclaredSecret:
@@ -161,7 +161,8 @@ def _secret(flow: FlowDecl, name: str) -> DeclaredSecret:
     return DeclaredSecret(name, "file", os.path.join(os.path.realpath(flow.base), secret.ref))
 
 
-def _trigger(flow: FlowDecl, keys: dict[str, Any]) -> DeclaredTrigger:
+def _trigger(flow: FlowDecl, trigger: StartRuleDecl) -> DeclaredTrigger:
+    keys = trigger.keys
     [kind] = kinds_in(keys)
     source = keys[kind]
     if kind == "file":
@@ -173,7 +174,7 @@ def _trigger(flow: FlowDecl, keys: dict[str, Any]) -> DeclaredTrigger:
         name=keys.get("name", kind),
         kind=kind,
         source=source,
-        params=params_tree(keys),
+        params=params_tree(flow, trigger),
         when=keys["when"].tree if "when" in keys else None,
         secret=_secret(flow, keys["secret"]) if "secret" in keys else None,
         header="" if source in SIGNATURE_HEADERS else keys.get("header", "").lower(),

@@ -34,7 +34,7 @@ def arguments_for_compiled(
     params = tuple(param for param in started.plan.root.params if param.name not in secrets)
     plan = evolve(started.plan, blocks=(evolve(started.plan.root, params=params), *started.plan.blocks[1:]))
     is_object = isinstance(flow, FlowFunction)
-    program = Program(plan, Path(started.base), None, None, is_object, param_types=started.param_types)
+    program = Program(plan, Path(started.base), None, None, is_object)
     return _submitted(_convert(program, flow, stored, services), stored)
 
 

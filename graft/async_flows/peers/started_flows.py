@@ -35,7 +35,6 @@ from graft.plan.flow_paths import without_flow_paths
 from graft.plan.signature import Signature
 from graft.programs.dag_builder import build_in_process, inspection, python_target
 from graft.programs.flow_files import find_flow
-from graft.programs.param_checks import param_types
 from graft.programs.results import ResultType
 from graft.programs.task_plans import compile_task
 from graft.usercode.importer import TargetProblem
@@ -126,9 +125,7 @@ class _Compilation:
         retention = None
         if compiled.retention != KEEP_ALL:
             retention = compiled.retention.keep, compiled.retention.age_ms
-        return StartedFlow(
-            plan, encode(plan).decode(), base, retention, param_types(compiled), _result_restorer(compiled)
-        )
+        return StartedFlow(plan, encode(plan).decode(), base, retention, _result_restorer(compiled))
 
     def _compile_object(
         self, flow: FlowFunction, base: Path, target_of: Callable[[Any], str], app_name: str

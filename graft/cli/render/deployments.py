@@ -10,7 +10,7 @@ from attrs import asdict
 
 from graft import formatting
 from graft.api.deployments import DeploymentSummary, DeploymentView, FiringView, TriggerView
-from graft.api.params import param_view
+from graft.api.params import ParamView, flow_param_views
 from graft.api.timestamps import iso
 from graft.cli.render.plans import change_lines
 from graft.cli.render.styles import Span
@@ -78,7 +78,7 @@ def deployment_record(deployment: DeploymentView) -> dict[str, Any]:
     return flow_record(deployment.summary) | {
         "shown_version": deployment.number,
         "base": deployment.content.base,
-        "params": [asdict(param_view(param)) for param in deployment.content.plan.root.params],
+        "params": list(map(asdict, flow_param_views(deployment.content.plan))),
         "triggers": list(map(trigger_record, deployment.triggers)),
         "versions": [asdict(version) | {"deployed_at": iso(version.deployed_at)} for version in deployment.versions],
     }
@@ -94,7 +94,7 @@ def deployment_lines(deployment: DeploymentView, schedules: Sequence[str]) -> It
         yield [(f"  app {release.app}, release {release.release}", "dim")]
     yield from ([(f"  {line}", "")] for line in plan.doc.splitlines())
     sections = {
-        "Params": [_describe_param(param) for param in plan.root.params],
+        "Params": list(map(_describe_param, plan.root.params, flow_param_views(plan), strict=True)),
         "Schedules": schedules,
         "Triggers": trigger_lines(deployment),
         "Versions": [
@@ -108,8 +108,7 @@ def deployment_lines(deployment: DeploymentView, schedules: Sequence[str]) -> It
             yield from ([], [(title, "bold")], *([(f"  {line}", "")] for line in lines))
 
 
-def _describe_param(declared: Param) -> str:
-    param = param_view(declared)
+def _describe_param(declared: Param, param: ParamView) -> str:
     shown = param.default_text or json.dumps(param.default, ensure_ascii=False)
     default = "" if param.required or param.secret else f" = {shown}"
     if declared.is_optional:

@@ -29,7 +29,7 @@ from graft.errors import ExpressionError
 from graft.expressions.trees import walk
 from graft.formatting import counted, join_names
 from graft.namespaces import unqualified
-from graft.plan.deployment import MAX_SCHEDULES, decode_schedule
+from graft.plan.deployment import CHANGED_PARAM, MAX_SCHEDULES, decode_schedule
 from graft.plan.flow_paths import flow_path
 from graft.service.queries.deployment_views import find_version
 from graft.service.queries.waits import WaitInspector
@@ -97,8 +97,8 @@ class ScheduleReader:
         )
 
     def _problem(self, schedule: Schedule, version: int = 0) -> str:
-        """Return why a dynamic schedule cannot start a version of its flow, by default the current one, or ""."""
-        if not schedule.is_dynamic:
+        """Return why a schedule cannot start a version of its flow, by default the current one, or ""."""
+        if not _may_be_broken(schedule):
             return ""
         deployment = self._deployment(schedule.flow)
         plan_hash, _ = schedule.target(deployment)
@@ -114,7 +114,7 @@ class ScheduleReader:
         """Yield an item for each flow whose current version conflicts with dynamic schedules."""
         by_flow = defaultdict[str, list[Schedule]](list)
         for schedule in schedules:
-            if schedule.is_dynamic and not schedule.paused:
+            if _may_be_broken(schedule) and not schedule.paused:
                 by_flow[schedule.flow].append(schedule)
         for flow, group in by_flow.items():
             deployment = self._deployment(flow)
@@ -140,6 +140,11 @@ def _searched(rule: bytes) -> tuple[str, str]:
     with suppress(ExpressionError):  # The schedule's `problem` reports that.
         words += (str(tree[1]) for tree in walk(declared.params) if tree[0] == "const")
     return declared.tenant, " ".join(words).casefold()
+
+
+def _may_be_broken(schedule: Schedule) -> bool:
+    """Return False for a declared schedule that the compiler has accepted."""
+    return schedule.is_dynamic or CHANGED_PARAM.encode() in schedule.rule
 
 
 def _brief_view(schedule: Schedule) -> ScheduleView:

@@ -9,7 +9,7 @@ from msgspec import Meta
 
 from graft.api.deployed_flows import deployed_start
 from graft.api.deployments import MAX_VERSION_NUMBER, DeploymentSummary, ScheduleView, TriggerView, VersionView
-from graft.api.params import ParamView, RunParams, param_view, reusable_params
+from graft.api.params import ParamView, RunParams, flow_param_views, reusable_params
 from graft.api.protocol import RunReader, Service
 from graft.api.resources import QueueView
 from graft.api.validation import validate_alias
@@ -141,7 +141,7 @@ async def get_flow(reader: RunReader, name: str) -> FlowDetail:
     deployment = await reader.deployment(name) if flow.deployment else None
     return FlowDetail(
         **asdict(_flow_row(flow), recurse=False),
-        params=tuple(map(param_view, deployment.content.plan.root.params)) if deployment else (),
+        params=flow_param_views(deployment.content.plan) if deployment else (),
         triggers=deployment.triggers if deployment else (),
         versions=deployment.versions if deployment else (),
         max_runs_per_key=max_runs_per_key(deployment.content.plan) if deployment else None,

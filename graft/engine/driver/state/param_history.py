@@ -44,7 +44,7 @@ def param_histories(
         release = view.release(release_key(own.app, own.release))
         if release is not None and any(flow.plan == run.plan for flow in release.flows):
             # The worker has the run's own plan, as it nearly always does.
-            return histories
+            return {param.name: ParamHistory(param.default, is_current=True) for param in block.params}
 
     releases = [release for release in view.releases() if release.app == own.app]
     versions = _versions(view, run, releases)
