@@ -1,5 +1,6 @@
 """The Overview, Flows, Runs and Cluster pages and their actions, against real servers."""
 
+import json
 import re
 
 import pytest
@@ -25,6 +26,8 @@ owner = {{ type = "string?", default = "ann" }}
 size = {{ type = "int", values = [1, 2], default = 1 }}
 force = {{ type = "bool", default = true }}
 grace = {{ type = "duration", default = "1m" }}
+extra = {{ type = "any", default = 0 }}
+note = {{ type = "string?" }}
 
 [nodes.review]
 wait = "approval"
@@ -109,6 +112,7 @@ def test_start_form_reports_errors_and_submits_exact_values(ui, page):
     texts = {"id": str(large), "ids": "[", "code": "7", "memo": "", "owner": "", "grace": "1h", "Run id": "typed"}
     for label, text in texts.items():
         dialog.get_by_label(label, exact=True).fill(text)
+    dialog.get_by_label("extra").fill(typed := '{"b":1.0,"2":1,"1":2}')
     dialog.get_by_label("size").select_option("2")
     dialog.get_by_label("force").select_option("false")
     click(dialog, "Start run")
@@ -121,7 +125,9 @@ def test_start_form_reports_errors_and_submits_exact_values(ui, page):
     confirm(page, "Start run")
     expect(page).to_have_url(f"{ui.url}/run/typed")
     expected = {"id": large, "ids": [large], "code": "a", "memo": "", "owner": None}
-    assert ui.get("/runs/typed")["params"] == expected | {"size": 2, "force": False, "grace": 3600}
+    expected |= {"size": 2, "force": False, "grace": 3600, "extra": json.loads(typed), "note": None}
+    assert ui.get("/runs/typed")["params"] == expected
+    assert ui.get("/runs/typed/params")["texts"]["extra"] == typed
 
 
 def test_resubmitting_after_a_lost_response_starts_one_run(ui, page):
@@ -271,7 +277,7 @@ def test_keyboard_and_theme(ui, page):
 
 
 def test_shared_link_on_a_phone_is_read_only_and_shows_markup_as_text(ui, page):
-    run_until(ui, "waiting", "form", "markup", id=1)
+    run_until(ui, "waiting", "form", "markup", id=1, note="")
     ui.post("/runs/markup/pause", reason=MARKUP)
     page.set_viewport_size(PHONE)
     for path in ("/", "/flows", "/flows/form/source", "/runs", f"/flows/{MARKUP}"):

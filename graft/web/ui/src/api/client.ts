@@ -2,7 +2,7 @@
 
 import createClient, { createQuerySerializer } from "openapi-fetch";
 import { useState } from "react";
-import { parseJson } from "../lib/json";
+import { parseJson, serializeJson } from "../lib/json";
 import { displayReason } from "../lib/reasons";
 import { createStore } from "../lib/store";
 import { PREFIX, withNamespace } from "../lib/urls";
@@ -41,6 +41,7 @@ const serializeQuery = createQuerySerializer();
 export const api = createClient<paths>({
   baseUrl: PREFIX,
   fetch: send,
+  bodySerializer: serializeJson,
   querySerializer: (query) => serializeQuery(withNamespace(query)),
 });
 

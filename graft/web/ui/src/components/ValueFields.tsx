@@ -4,13 +4,13 @@ import type { KeyboardEvent } from "react";
 import type { Schemas } from "../api/client";
 import { FormError, valueControl } from "../api/errors";
 import { withoutBidi } from "../lib/bidi";
-import { asText, parseJson } from "../lib/json";
+import { asText, JsonText, parseJson } from "../lib/json";
 import { Field } from "./Field";
 
 export type ValueSpec = Schemas["ParamView"];
 
 /** Values to fill in instead of the defaults. */
-type Values = ReadonlyMap<string, unknown>;
+type Values = ReadonlyMap<string, JsonText>;
 
 /** The types that the server parses from text, with a sample of each. All others are entered as JSON. */
 const TEXT_TYPES: Record<string, string> = {
@@ -29,10 +29,15 @@ export const JSON_NUMBER = "number";
 const choicesOf = (spec: ValueSpec) =>
   spec.choices.length ? spec.choices : spec.kind === "bool" ? [true, false] : undefined;
 const isText = (spec: ValueSpec) => !choicesOf(spec) && spec.kind in TEXT_TYPES;
+const isJson = (spec: ValueSpec) => !choicesOf(spec) && !isText(spec);
+/** An empty control stands for null, if that is allowed. In required JSON, null has to be typed. */
+const needsInput = (spec: ValueSpec) => spec.required && (!spec.nullable || isJson(spec));
 
-/** Return a value as its control holds it. */
-function toText(spec: ValueSpec, value: unknown): string {
-  if (value === null) return "";
+/** Return a value, or else the default, as its control holds it. */
+function toText(spec: ValueSpec, given?: JsonText): string {
+  const value = given ? parseJson(given.text) : spec.default;
+  if (value === null) return given && isJson(spec) && spec.required ? "null" : "";
+  if (given && isJson(spec)) return given.text;
   if (isText(spec) && spec.default_text && value === spec.default) return spec.default_text;
   return isText(spec) ? asText(value).replace(/\r\n?/g, "\n") : JSON.stringify(value);
 }
@@ -45,20 +50,20 @@ function submitOnEnter(event: KeyboardEvent<HTMLTextAreaElement>) {
   form?.querySelector<HTMLElement>("[type=submit]")?.click();
 }
 
-function control(spec: ValueSpec, given: unknown, emptyLabel: string) {
+function control(spec: ValueSpec, given: JsonText | undefined, emptyLabel: string) {
   const type = spec.kind;
-  const initial = toText(spec, given === undefined ? spec.default : given);
+  const initial = toText(spec, given);
   const clearable = type === "string" || spec.nullable;
-  const required = (spec.required && given !== "" && given !== null) || (spec.default !== null && !clearable);
+  const required = (needsInput(spec) && given?.text !== '""') || (spec.default !== null && !clearable);
   const common = { name: valueControl(spec.name), defaultValue: initial, required };
   let choices = choicesOf(spec);
   // Otherwise the browser would silently replace a value that the flow no longer allows.
-  if (choices && initial && given !== undefined && !choices.some((choice) => JSON.stringify(choice) === initial))
-    choices = [given, ...choices];
+  if (choices && initial && given && !choices.some((choice) => JSON.stringify(choice) === initial))
+    choices = [parseJson(given.text), ...choices];
   if (choices)
     return (
       <select {...common}>
-        {(!initial || spec.nullable) && <option value="">{spec.required ? "Choose…" : emptyLabel}</option>}
+        {(!initial || spec.nullable) && <option value="">{required ? "Choose…" : emptyLabel}</option>}
         {choices.map((choice) => (
           <option key={JSON.stringify(choice)} value={JSON.stringify(choice)}>
             {asText(choice)}
@@ -69,7 +74,17 @@ function control(spec: ValueSpec, given: unknown, emptyLabel: string) {
   // An input would turn the newlines of a pasted key into spaces.
   if (type === "string") {
     const masking = spec.secret && { className: "lines masked", autoComplete: "off", spellCheck: false };
-    return <textarea {...common} className="lines" rows={1} onKeyDown={submitOnEnter} {...masking} />;
+    const placeholder = spec.nullable && spec.required ? "null" : undefined;
+    return (
+      <textarea
+        {...common}
+        className="lines"
+        rows={1}
+        placeholder={placeholder}
+        onKeyDown={submitOnEnter}
+        {...masking}
+      />
+    );
   }
   if (spec.secret) return <input {...common} type="password" autoComplete="off" />;
   if (!isText(spec)) return <textarea {...common} className="mono" rows={2} placeholder="JSON" spellCheck={false} />;
@@ -86,8 +101,8 @@ interface Props {
 
 export function ValueFields({ specs, values, emptyLabel = "None" }: Props) {
   return specs.map((spec) => {
-    const note = [!choicesOf(spec) && spec.type, spec.required && "required"].filter(Boolean).join(" · ");
-    const text = toText(spec, values?.get(spec.name) ?? spec.default);
+    const note = [!choicesOf(spec) && spec.type, needsInput(spec) && "required"].filter(Boolean).join(" · ");
+    const text = toText(spec, values?.get(spec.name));
     const warning = withoutBidi(text) !== text && `The value had characters that reorder text: ${text}`;
     return (
       <Field key={spec.name} label={spec.name} note={note} hint={warning || spec.doc}>
@@ -99,7 +114,7 @@ export function ValueFields({ specs, values, emptyLabel = "None" }: Props) {
 
 function readValue(spec: ValueSpec, text: string): unknown {
   if (!text && spec.nullable) return null;
-  return isText(spec) ? text : parseJson(text);
+  return isText(spec) ? text : new JsonText(text);
 }
 
 /** Return the values that differ from their defaults. Those of `values` that were not edited are returned exactly. */
@@ -110,8 +125,9 @@ export function readValues(specs: readonly ValueSpec[], form: FormData, values?:
     const text = String(form.get(valueControl(spec.name)) ?? "");
     const given = values?.get(spec.name);
     try {
-      if (given !== undefined && text === toText(spec, given)) entries.push([spec.name, given]);
-      else if (text !== toText(spec, spec.default)) entries.push([spec.name, readValue(spec, text)]);
+      if (given && text === toText(spec, given)) entries.push([spec.name, given]);
+      else if (text !== toText(spec) || (spec.required && spec.nullable))
+        entries.push([spec.name, readValue(spec, text)]);
     } catch {
       const expected = spec.kind === JSON_NUMBER ? "a number" : `${spec.type} as JSON. Strings need double quotes`;
       errors.set(valueControl(spec.name), `expected ${expected}.`);

@@ -4,6 +4,7 @@ import { Link, useNavigate } from "react-router";
 import { api, type Schemas, unwrap, useIdempotencyKey } from "../api/client";
 import { ApiError, FormError, isOutage } from "../api/errors";
 import { ActionDialog, Async, Dialog, Field, Notice, readValues, ValueFields, type ValueSpec } from "../components";
+import { JsonText } from "../lib/json";
 import { runUrl } from "../lib/urls";
 import { forRun } from "../run/resources";
 import { useFlow } from "./queries";
@@ -11,7 +12,7 @@ import { useFlow } from "./queries";
 /** Split an earlier run's params into those that the form can take, and the names of the others. */
 function splitParams(specs: readonly ValueSpec[], earlier: Schemas["RunParams"] | undefined) {
   const fits = (name: string) => specs.some((spec) => spec.name === name && !spec.secret);
-  const entries = Object.entries(earlier?.values ?? {});
+  const entries = Object.entries(earlier?.texts ?? {}).map(([name, text]) => [name, new JsonText(text)] as const);
   return {
     values: new Map(entries.filter(([name]) => fits(name))),
     omitted: [...(earlier?.omitted ?? []), ...entries.map(([name]) => name).filter((name) => !fits(name))],

@@ -3,7 +3,7 @@
 import { useIdempotencyKey } from "../../api/client";
 import { FormError } from "../../api/errors";
 import { Field } from "../../components";
-import { parseJson } from "../../lib/json";
+import { JsonText } from "../../lib/json";
 import { forRun } from "../resources";
 
 export interface DialogProps {
@@ -37,7 +37,7 @@ export function JsonField({ label, hint }: { label: string; hint: string }) {
 export function readJson(form: FormData, label: string): unknown {
   const text = String(form.get(label) ?? "").trim();
   try {
-    return text ? parseJson(text) : null;
+    return text ? new JsonText(text) : null;
   } catch (error) {
     const problem = `not valid JSON: ${(error as Error).message}`;
     throw new FormError(`${label} is ${problem}`, new Map([[label, problem]]));
