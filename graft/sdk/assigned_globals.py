@@ -42,6 +42,7 @@ from graft.usercode.by_value.origins import (
     nested_code,
     project_file,
 )
+from graft.utilities.lazy_imports import global_value, is_lazy_import, lazy_path
 from graft_dsl.python.steps import FlowFunction, Task
 
 IMPORT_SECONDS: Final = 120
@@ -107,6 +108,8 @@ def _globals_of(helper: Any, helpers: list[Any], tasks: list[Any]) -> Iterator[t
     for namespace in namespaces:
         for name in sorted(names & namespace.keys()):
             value = namespace[name]
+            if is_lazy_import(value) and project_file(lazy_path(value, name)[0]):  # A library may be slow to import.
+                value = global_value(namespace, name)
             kind = type(value)  # `isinstance` would evaluate a lazy proxy.
             if issubclass(kind, ModuleType):
                 if project_file(value.__name__) and all(vars(value) is not seen for seen in namespaces):
