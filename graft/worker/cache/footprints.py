@@ -8,7 +8,7 @@ kind        meaning
 ==========  =====================================================================================================
 `read`      The step found this content in the file.
 `script`    Likewise, and it ran the file.
-`name`      The step only listed the file, with a plain `ls`.
+`name`      The step only listed the file, with a plain `ls`. The digest serves only to explain a cache miss.
 `write`     The step left this content in the file.
 `alter`     The step appended to the file or removed it. This only accounts for a change, and is never checked.
 `listing`   The name or pattern matched no files but those that the footprint lists.
