@@ -112,7 +112,7 @@ def test_a_failed_retry_of_a_changed_flow_recommends_an_upgrade(graft, write, fi
     assert graft("run", file, "--id", "r", "--data", "runs").code == 1
     assert "  graft retry r" in graft("retry", "r", "--data", "runs").err
     write(file, source.replace("exit 1", "exit 0"))
-    summary = graft("retry", "r", "--data", "runs").err.partition("graft show r")[2]
+    summary = graft("retry", "r", "--force", "--data", "runs").err.partition("graft show r")[2]
     assert f"graft upgrade r --to {flow} --data runs" in summary
     assert "graft retry" not in summary
 
