@@ -247,11 +247,11 @@ class Turns(Stage, MemberObserver):
     # Files
 
     def _start_check(self, owner: _Owner) -> trio.Event:
-        """Start the record of a turn. If another run has had one since, first check the files in the background."""
+        """Start the record of a turn. Unless the directory is known to be in order, first check it."""
         checked = trio.Event()
         owner.conflict = None
         previous = owner.turn or owner.records.read_latest()
-        if previous is None or (previous.run == _identify(owner.run) and not previous.has_conflict):
+        if previous is None or not _needs_check(owner.run, previous):
             self._record_turn(owner, previous)
             checked.set()
         else:
@@ -284,6 +284,13 @@ class Turns(Stage, MemberObserver):
 
 def _identify(run: Run) -> RunIdentity:
     return RunIdentity(unqualified(run.id), run.started_wall)
+
+
+def _needs_check(run: Run, previous: Turn) -> bool:
+    if previous.run == _identify(run):
+        return previous.has_conflict
+    # A run that has started since can have lost nothing.
+    return previous.needs_listing or previous.until_ns > run.started_wall * 10**6
 
 
 def _is_running(state: State, key: StepKey, token: int) -> bool:

@@ -1,10 +1,13 @@
 """Runs of one flow that take turns: the files that they overwrite, and the runs that they start."""
 
 import os
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
+from tests.support.forking import forked
 from tests.support.matrices import release_except
 from tests.support.terminals import Program
 from tests.support.waiting import until_sync
@@ -201,3 +204,17 @@ def test_a_parallel_backfill_overlaps(graft):
     with Program("backfill", "flow.toml", *days, "--parallel", "2", cwd=Path.cwd()) as program:
         program.see("2 scheduled runs")
         assert program.end() == 0
+
+
+@pytest.mark.release
+def test_a_program_says_for_which_run_it_waits(write):
+    write("project/flow.toml", 'nodes.hold.run = "touch ../held; until test -e ../go; do sleep 0.05; done"')
+    with Program("run", "flow.toml", "--id", "first", cwd=Path.cwd()) as first:
+        until_sync(Path("../held").exists)
+        command = forked([sys.executable, "-c", "import graft; graft.run('flow.toml')"])
+        with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as second:
+            try:
+                assert "which run first uses first" in second.stderr.readline()
+            finally:
+                Path("../go").touch()
+        assert (first.end(), second.returncode) == (0, 0)
