@@ -1,5 +1,7 @@
 """The `rate` of a concurrency key. The harness also checks each start against `tests.simulators.engine.rates`."""
 
+from collections import Counter
+
 import pytest
 from attrs import evolve
 
@@ -21,6 +23,7 @@ from tests.engine.test_coalescing import alone
 from tests.simulators.engine import harness, invariants
 from tests.simulators.engine.apps.replicas import check_replicas
 from tests.support.engines import EngineHarness, flow, task
+from tests.support.operation_counts import assert_bounded, count_operations
 
 FIVE = Concurrency(limit=NO_LIMIT, rate=(5, 1000))
 HOURLY = Concurrency(limit=NO_LIMIT, rate=(1, HOUR))
@@ -116,6 +119,19 @@ def test_a_backlog_drains_at_its_rate_although_timers_are_late(rate):
     while shop.wall < start + 1000:
         shop.timers(shop.engine.next_timer()[1] - shop.wall + 3)
     assert 0.9 <= (len(shop.attempts) - first) / (rate * (shop.wall - start) / 1000) <= 1.05
+
+
+def test_a_start_costs_the_same_for_any_backlog():
+    def operations(count):
+        shop = Shop(limited("task"), slots=100)
+        shop.fill(count)
+        shop.drain()
+        with count_operations() as counts:
+            for _ in range(4):
+                shop.sleep(200)
+        return Counter({name: lines for name, lines in counts.items() if name.startswith("/engine")})
+
+    assert_bounded(operations(20), operations(60), 40)
 
 
 # Work that cannot start

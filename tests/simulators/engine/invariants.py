@@ -272,7 +272,8 @@ def concurrency_keys_match_records(s: State) -> None:
 
 def gates_match_records(s: State) -> None:
     """Check that each gate counts its owners, and that no line waits at an open gate without a reason."""
-    owners = [owner for owner in (*s.runs.values(), *s.steps.values()) if owner.gate_line]
+    records: list[Run | Step] = [*s.runs.values(), *s.steps.values()]
+    owners = [owner for owner in records if owner.gate_line]
     sizes = Counter(owner.gate_line for owner in owners)
     turns = {step.gate_line: owner_of(step) for step in s.steps.values() if step.has_turn}
     assert len(turns) == sum(step.has_turn for step in s.steps.values()), "two steps have the turn of one line"
