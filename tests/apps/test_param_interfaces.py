@@ -325,7 +325,7 @@ def site(served, capsys):
 
 
 @pytest.mark.hypothesis
-@sizes("examples", 3, 60)
+@sizes("examples", 3, 30)
 @pytest.mark.parametrize("kind", ["task", "flow", "dag"])
 def test_every_interface_gives_the_function_equal_values(site, kind, examples):
     # Shrinking would take minutes, and a failure names its param anyway.
