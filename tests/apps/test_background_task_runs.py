@@ -262,8 +262,8 @@ async def test_a_start_by_name_converts_json_and_has_one_step(tmp_path):
         assert [step.path for step in (await cluster.client.get(run)).steps] == ["send"]
         with pytest.raises(InvalidParams, match="`day` is missing"):
             await cluster.send()
-        run = await cluster.send(day="2030-01-02", key="no UUID")
-        assert "invalid param `key`" in (await until(lambda: finished(cluster.client, run))).error.title
+        with pytest.raises(InvalidParams, match="`key`: expected a UUID"):
+            await cluster.send(day="2030-01-02", key="no UUID")
 
 
 async def test_a_schedule_starts_a_task(tmp_path):
