@@ -10,6 +10,7 @@ from tests.rates.oracle import BACKOFF_SECONDS, Job
 
 RATE = "2/s"
 CUSTOMER = graft.expression("params.customer")
+COMPUTED_RATE = graft.expression(f"'{RATE}' if params.customer else '1/d'")
 RETRY = graft.Retry(9, initial=f"{BACKOFF_SECONDS}s", max=f"{BACKOFF_SECONDS}s")
 
 app = graft.App("hooks", release="r1")
@@ -37,6 +38,11 @@ async def alert(customer: str, job: str, failures: int, seconds: float) -> None:
     await call(job, failures, seconds)
 
 
+@app.task(concurrency={"key": CUSTOMER, "rate": COMPUTED_RATE}, retry=RETRY, event_loop="trio")
+async def notify(customer: str, job: str, failures: int, seconds: float) -> None:
+    await call(job, failures, seconds)
+
+
 @graft.task(retry=RETRY, event_loop="trio")
 async def send(job: str, failures: int, seconds: float) -> None:
     await call(job, failures, seconds)
@@ -59,7 +65,18 @@ def dag_step(customer: str, job: str, failures: int, seconds: float):
 
 @app.flow
 async def async_step(customer: str, job: str, failures: int, seconds: float) -> None:
-    await send.using(concurrency={"key": customer, "rate": RATE})(job, failures, seconds)
+    if customer == "acme":
+        await send.using(concurrency={"key": customer, "rate": RATE})(job, failures, seconds)
+    elif int(job[-1]) % 2:
+        await notify(customer, job, failures, seconds)
+    else:
+        await relay(customer, job, failures, seconds)
+
+
+@app.flow
+async def relay(customer: str, job: str, failures: int, seconds: float) -> None:
+    """Another caller, which shares the key of the task."""
+    await notify(customer, job, failures, seconds)
 
 
 @app.flow(concurrency={"key": CUSTOMER, "rate": RATE})
@@ -67,7 +84,7 @@ def dag_run(customer: str, job: str, failures: int, seconds: float):
     idle()
 
 
-@app.flow(concurrency={"key": CUSTOMER, "rate": RATE})
+@app.flow(concurrency={"key": CUSTOMER, "rate": COMPUTED_RATE})
 async def async_run(customer: str, job: str, failures: int, seconds: float) -> None:
     await report_start(job, graft.now().timestamp())
 

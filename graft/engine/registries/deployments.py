@@ -67,6 +67,8 @@ def deploy(s: State, command: DeployFlow, pauses: tuple[tuple[str, str], ...] = 
         return str(error)
     if flow not in s.deployments:
         s.add(deployment)
+        # Dynamic schedules may have been waiting for their flow.
+        s.changed_schedules.update(schedule.name for schedule in schedules.of_flow(s, flow))
     s.edit(deployment)
     content = command.plan, command.base, command.source, command.schedules, command.triggers, command.retention
     number = deployment.versions[-1].number + 1 if deployment.versions else 1

@@ -98,8 +98,6 @@ def declare(s: State, command: SetSchedules) -> str | None:
         schedule.overlap = declared.overlap
         if declared.paused:
             schedule.paused = (_lasting_pause(schedule) if recovery_pause else held_pause(schedule)) or BY_FILE
-    # A dynamic schedule may have been waiting for its flow.
-    s.changed_schedules.update(stored.name for stored in existing if stored.is_dynamic)
     return None
 
 

@@ -177,6 +177,9 @@ class _Reader:
                     _value(part, local_names).prefer("1")
             else:
                 _value(tree, local_names).prefer("1s" if key == REPEAT_EVERY else "1h")
+        if node.concurrency is not None and (rate := node.concurrency.computed_rate) is not None:
+            for part in rate[1:] if rate[0] == "format" else (rate,):
+                _value(part, local_names).prefer("1/s" if part is rate else "1")
         if isinstance(node.action, ValueAction):
             _value(node.action.value, local_names).unify(result)
         opened = node.action.opens()
