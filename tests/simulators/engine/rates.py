@@ -6,6 +6,7 @@ from graft.engine import Applied, Happened
 from graft.engine.effects import StartAttempt
 from graft.engine.records import NONE, Run
 from graft.engine.replay_rules import GATE_RULES
+from graft.engine.scheduler.key_limits import called_flow
 from graft.engine.state import State
 from graft.plan import Concurrency
 from graft.plan.apps import NO_WORKER
@@ -54,8 +55,9 @@ class RateModel:
         policies = [(run.concurrency_key, state.plans[run.plan].plan.root.concurrency)]
         for event in change.events:
             step = state.steps.get((run.no, *event[:2]))
-            if step is not None and step.concurrency_key and not step.is_flow_key and step.status not in FINAL:
-                policies.append((step.concurrency_key, state.node_of(step).concurrency))
+            if step is not None and step.concurrency_key and step.status not in FINAL:
+                declaration = called_flow(state, step).block if step.is_flow_key else state.node_of(step)
+                policies.append((step.concurrency_key, declaration.concurrency))
         for key, policy in policies:
             if policy is not None and policy.rate is not None:
                 count, per_ms = policy.rate
