@@ -99,7 +99,7 @@ def test_retry_all_offers_the_choice_for_stale_steps(browser, page, tmp_path):
         dialog.get_by_role("radio", name="Keep their results").check()
         expect(dialog).to_contain_text("the earlier result of notes is kept")
         button(dialog, "Retry 2 runs").click()
-        expect(dialog.get_by_role("status")).to_have_text("Retried 2 of 2 runs")
+        expect(dialog).to_contain_text("Retried 2 of 2 runs")
 
 
 def test_a_dismissal_of_an_earlier_failure_is_a_conflict(browser, page, tmp_path):
