@@ -10,6 +10,7 @@ from graft.api.starts import Start
 from graft.errors import RunConflict
 from graft.member.embedded.engine import open_embedded
 from graft.statuses import DIRECTORY_WAIT, FINAL
+from graft.use_cases.flows.loading import compile_flow
 from graft_dsl import compile_text
 from tests.support.matrices import release_except
 from tests.support.waiting import until
@@ -90,6 +91,32 @@ async def test_a_run_gives_up_its_turn_for_a_key_that_a_waiting_run_holds(projec
         (project / "../go").touch()
         assert await finish(engine, "a", "b") == ["succeeded"] * 2
     assert (project / "../order").read_text().split() == ["b", "a"]
+
+
+ASYNC_FLOW = f"""
+import graft
+
+@graft.flow
+async def f(v: str) -> None:
+    if v == "a":
+        await graft.shell("{HOLD}", env={{"V": v}})
+    else:
+        with graft.fail_after("1h"):
+            await graft.shell("true")
+"""
+
+
+async def test_the_timeout_of_an_async_flow_excludes_the_wait(project):
+    (project / "turn_flow.py").write_text(ASYNC_FLOW)
+    compiled = compile_flow(str(project / "turn_flow.py"))
+    async with open_embedded(project, ephemeral=True) as engine:
+        await engine.start_run(Start(compiled.plan, {"v": "a"}, base=project, run_id="a"))
+        await until((project / "../at-a").exists)
+        await engine.start_run(Start(compiled.plan, {"v": "b"}, base=project, run_id="b"))
+        await until(lambda: DIRECTORY_WAIT in reasons(engine, "b"))
+        engine.host.skip_time(2 * 3_600_000)
+        (project / "../go").touch()
+        assert await finish(engine, "a", "b") == ["succeeded"] * 2
 
 
 OBSTACLES = (
