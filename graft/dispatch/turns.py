@@ -41,7 +41,7 @@ from graft.namespaces import unqualified
 from graft.plan import ErrorRecord, Node, Plan
 from graft.plan.actions import ExecAction, PythonAction, RunAction
 from graft.plan.artifacts import passed_files
-from graft.plan.calls import is_function
+from graft.plan.calls import is_async, is_function
 from graft.plan.error_types import AWAITS_TURN
 from graft.plan.pools import NO_LIMIT
 from graft.platform import own_logs
@@ -160,6 +160,15 @@ class Turns(Stage, MemberObserver):
     def _caller_of(self, run: Run) -> CallerEnvironment | None:
         return None if self._environments is None else self._environments.caller_of(run.id)
 
+    def _directory_of(self, run: Run) -> str:
+        """Return where a run's commands work. An async flow has the directory of its caller. Raises OSError."""
+        if is_async(self._host.engine.state.plans[run.plan].plan.root):
+            if self._environments is None:
+                return os.getcwd()
+            if (caller := self._caller_of(run)) is not None:
+                return os.fsdecode(caller.directory)
+        return base_directory(run.base)
+
     # Taking the turn
 
     def _request_turn(self, attempt: Attempt) -> Outcome | Wait | None:
@@ -191,7 +200,7 @@ class Turns(Stage, MemberObserver):
         return Outcome("deferred", error=ErrorRecord(AWAITS_TURN, title))
 
     def _open_queue(self, run: Run) -> _Queue:
-        records = TurnRecords(base_directory(run.base), unqualified(run.name))
+        records = TurnRecords(self._directory_of(run), unqualified(run.name))
         if records.path not in self._queues:
             self._queues[records.path] = _Queue(records, TurnLock(records.path))
             self._nursery.start_soon(self._serve, self._queues[records.path])
@@ -222,7 +231,8 @@ class Turns(Stage, MemberObserver):
         while queue.runs:
             number = next(iter(queue.runs))
             run = state.runs.get(number)
-            if run is not None and is_working(state, run, is_contended=bool(queue.returned)):
+            has_moved = queue.owner is None and number in self._owners  # An upgrade has given it another directory.
+            if run is not None and not has_moved and is_working(state, run, is_contended=bool(queue.returned)):
                 if queue.owner is None and queue.lock.try_acquire(unqualified(run.id)):
                     queue.owner = self._owners[number] = _Owner(run, state.plans[run.plan].plan, queue.records)
                 return run

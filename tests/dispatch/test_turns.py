@@ -106,7 +106,8 @@ async def f(v: str) -> None:
 """
 
 
-async def test_the_timeout_of_an_async_flow_excludes_the_wait(project):
+async def test_the_timeout_of_an_async_flow_excludes_the_wait(project, monkeypatch):
+    monkeypatch.chdir(project)
     (project / "turn_flow.py").write_text(ASYNC_FLOW)
     compiled = compile_flow(str(project / "turn_flow.py"))
     async with open_embedded(project, ephemeral=True) as engine:

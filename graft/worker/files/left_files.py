@@ -164,4 +164,5 @@ def _read_acceptance(records: TurnRecords, run: RunIdentity) -> int:
 
 
 def _acceptance(records: TurnRecords, run: RunIdentity) -> Path:
-    return records.path / f"accepted-{short_digest(run.id)}-{run.started_ms}"
+    # A command that continues an async flow does not know its working directory.
+    return records.path.parent / f"accepted-{short_digest(run.id)}-{run.started_ms}"

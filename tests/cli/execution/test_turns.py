@@ -143,9 +143,9 @@ async def daily(day: str) -> str:
 
 
 def test_an_async_flow_takes_turns_from_its_first_command_on(graft, write):
-    write("project/flow.py", ASYNC_FLOW)
+    write("flows/flow.py", ASYNC_FLOW)  # Its steps work in the caller's directory.
     for day in ("10", "11"):
-        assert graft("run", "flow.py", "--id", day, "--day", day).code == 3
+        assert graft("run", "../flows/flow.py", "--id", day, "--day", day).code == 3
     assert "another run has overwritten views" in graft("signal", "10", "gap").err
     assert graft("retry", "10").code == 3
     assert '"11"' in graft("retry", "10", "--stale", "keep").out
