@@ -15,7 +15,6 @@ from graft_dsl.diagnostics import Diagnostic
 from tests.support.python_flows import compile_python
 from tests.support.signatures import fake_signatures
 
-RETIRED = {"GR011", "GR611"}
 SHOWN = [code for code in CODES.values() if code.bad is not None]
 
 
@@ -59,11 +58,6 @@ def test_explain_shows_both_files() -> None:
         explain("GR999")
 
 
-@pytest.mark.parametrize("name", sorted(RETIRED))
-def test_a_retired_code_is_still_explained(name: str) -> None:
-    assert "no longer" in explain(name)
-
-
 def test_only_exempt_codes_lack_an_example() -> None:
-    exempt = {"GR003", "GR005", "GR008", "GR403", *RETIRED}
+    exempt = {"GR003", "GR005", "GR008", "GR403"}
     assert {code.code for code in CODES.values() if code.bad is None} == exempt

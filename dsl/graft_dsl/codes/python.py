@@ -287,13 +287,6 @@ CODES: tuple[Code, ...] = (
         language="python",
     ),
     code(
-        "GR611",
-        "exception class does not match some of its subclasses (retired)",
-        """
-        Graft no longer reports this warning. A class in `catch` or `retry` matches all its subclasses, as in `except`.
-        """,
-    ),
-    code(
         "GR612",
         "sub-flow result read through a scope is a record",
         """

@@ -98,13 +98,6 @@ CODES: tuple[Code, ...] = (
         fix=("timout = '5s'", "timeout = '5s'"),
     ),
     code(
-        "GR011",
-        "not in this version (retired)",
-        """
-        Graft no longer reports this error. It marked keys that were part of the language, but did not run yet.
-        """,
-    ),
-    code(
         "GR012",
         "wrong value type",
         "The key requires a different TOML type. Lists use brackets, tables use braces, and strings use quotes.",
