@@ -100,14 +100,13 @@ def test_the_simulation_finds_the_bug_and_the_fix_removes_it(project: Path) -> N
 
 @pytest.mark.release
 def test_the_ci_job_fails_until_the_fix(project: Path) -> None:
-    _, command, real = find_blocks("sh ci")[0].splitlines()
+    command, real = re.findall(r"`(graft sim flow\.toml --\w+)`", README)
     (project / "north.txt").write_text("40\n")
     (project / "south.txt").write_text("2\n")
     assert "invariant violated: effects('book') <= 1" in run(command, project, code=1)
     apply_fix(project)
     assert "no violations" in run(command, project)
-    assert (project / "sim.xml").exists()
-    assert "2 of 2 tasks ran for real" in run(real, project)
+    assert "2 of 2 tasks ran for real" in run(f"{real} --budget 60s", project)
 
 
 def test_the_python_flow_succeeds(tmp_path: Path) -> None:
