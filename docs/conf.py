@@ -11,7 +11,7 @@ author = "the Graft authors"
 copyright = author
 release = version = __version__
 
-extensions = ["myst_parser", "sphinx_inline_tabs", "sphinx_reredirects"]
+extensions = ["myst_parser", "sphinx_inline_tabs", "sphinx_llm.txt", "sphinx_reredirects"]
 myst_enable_extensions = ["colon_fence", "deflist"]
 myst_heading_anchors = 4
 suppress_warnings = ["misc.highlighting_failure"]  # the diagnostics page shows deliberately invalid TOML
@@ -26,6 +26,14 @@ redirects = {
     for old, new in moves.items()
 }
 redirect_html_template_file = "redirect.html"  # the default template cannot redirect to a section
+
+# llms.txt and llms-full.txt cover the guides, which fit into a model's context and link to the other pages.
+llms_txt_description = "Graft is a durable workflow engine for Python and TOML."
+llms_txt_exclude = ["reference/**", "internals/**", "decisions/**"]
+llms_txt_full_build = True
+llms_txt_nested_enabled = False
+llms_txt_suffix_mode = "replace"
+llms_txt_build_parallel = False  # A later build reuses the parsed pages.
 
 UNSEARCHED = ("internals/", "decisions/")
 # The search ranks a main index entry above every other match. Each term leads to a section of a guide.
@@ -48,5 +56,22 @@ def tune_search(app: Any, doctree: Any) -> None:
         doctree.append(addnodes.index(entries=[("single", term, section, "main", None)]))
 
 
+def simplify_for_markdown(app: Any, doctree: Any, page: str) -> None:
+    """Replace tabs and warning boxes, which Markdown lacks, and drop the hidden commands of the tests."""
+    from docutils import nodes
+
+    if app.builder.format == "html":
+        return
+    for tab in [node for node in doctree.findall(nodes.container) if node.get("type") == "tab"]:
+        label, content = tab.children
+        tab.replace_self([nodes.paragraph("", "", nodes.strong(text=label.astext())), *content.children])
+    for warning in list(doctree.findall(nodes.warning)):
+        label = nodes.paragraph("", "", nodes.strong(text="Warning"))
+        warning.replace_self(nodes.block_quote("", label, *warning.children))
+    for raw in [node for node in doctree.findall(nodes.raw) if node.astext().lstrip().startswith("<!--")]:
+        raw.parent.remove(raw)
+
+
 def setup(app: Any) -> None:
     app.connect("doctree-read", tune_search)
+    app.connect("doctree-resolved", simplify_for_markdown)
