@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from hashlib import sha256
 from typing import TYPE_CHECKING, Final, Literal, cast, get_args
 
-from attrs import frozen
+from attrs import field, frozen
 
 from graft.api.json_records import walk_steps
 from graft.errors import ErrorCode, RunConflict, UsageError
@@ -21,6 +21,7 @@ from graft.statuses import FINAL
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
     from graft.api.runs import RunView
+    from graft.plan import Plan
 
 OnStale = Literal["rerun", "keep", "fail"]
 STALE_VARIABLE: Final = "GRAFT_STALE"
@@ -35,12 +36,14 @@ class StaleCheck:
         changed_variables: Returns the names of the variables that differ if this process continues a run. By
             default, the server reports them.
         reads_files: False if steps run as another user, whose directories this process must not read.
+        load_flow: Returns the current plan of a flow, if this process may import its code to find an edit.
         compares_runs: True if a step is also stale once another run may have overwritten files that it wrote unseen.
     """
 
     policy: OnStale | None = None
     changed_variables: Callable[[str], Sequence[str]] | None = None
     reads_files: bool = True
+    load_flow: Callable[[str], Plan] | None = field(default=None, kw_only=True)
     compares_runs: bool = False
 
 

@@ -15,8 +15,8 @@ from graft.statuses import FINAL
 from graft.use_cases.bulk.live_checks import FATAL_ERRORS
 from graft.use_cases.connections.location import Location
 from graft.use_cases.repairs.planner import Planner, carry_out, check_upgrade
+from graft.use_cases.repairs.retries import describe_upgrade
 from graft.use_cases.repairs.stale_steps import retry_warnings
-from graft.use_cases.repairs.upgrade_preview import describe_upgrade
 from graft.use_cases.run_environment.checks import environment_warning
 
 UPGRADED: Final = "upgraded"

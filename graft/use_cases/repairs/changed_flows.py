@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import ast
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
@@ -34,7 +34,6 @@ from graft.platform.files import read_file
 from graft.reasons import parse_reason
 from graft.statuses import BAD, FINAL
 from graft.use_cases.explanations.outline import plan_nodes, plan_path, walk_nodes
-from graft.use_cases.flows.loading import compile_flow
 from graft.use_cases.flows.pinning import project_modules
 from graft.use_cases.repairs.changes import bundled_files
 from graft.use_cases.repairs.exclusions import as_selected
@@ -48,6 +47,8 @@ from graft_dsl import compile_file
 from graft_dsl.grammar.names import flow_name
 
 MAX_FLOWS: Final = 50  # files to search for a run's flow
+
+LoadFlow = Callable[[str], Plan]
 
 
 @frozen
@@ -66,17 +67,17 @@ def _edit_notice(run: RunView, file: str, flow: str, fixed: str = "plan", plan: 
     return FlowNotice((problem, f"    to use the current file: {command}"), command, plan)
 
 
-async def find_flow_edit(source: RunReader, run: RunView, *, may_import: bool) -> FlowNotice | None:
+async def find_flow_edit(source: RunReader, run: RunView, load: LoadFlow | None) -> FlowNotice | None:
     """Return a notice if the flow of a DAG in a local directory no longer matches its plan."""
     if (file := _flow_file(run)) is None:
-        return await describe_python_changes(source, run) if may_import else None
+        return await describe_python_changes(source, run, load) if load else None
     name = os.path.relpath(file)  # noqa: ASYNC240
     try:
         plan = _compile_toml(run, file)
     except _NeedsImport:
-        if not (may_import and _is_newer(file, run)):
+        if load is None or not _is_newer(file, run):
             return None
-        plan = await off_loop(lambda: _compile(run, name))
+        plan = await off_loop(lambda: _compile(run, name, load))
     return None if _is_same_plan(run, plan) else _edit_notice(run, name, name, plan=plan)
 
 
@@ -136,7 +137,7 @@ def _is_newer(file: Path, run: RunView) -> bool:
     return file.stat().st_ctime * 1000 > run.started_at
 
 
-async def describe_python_changes(source: RunReader, run: RunView) -> FlowNotice | None:
+async def describe_python_changes(source: RunReader, run: RunView, load: LoadFlow | None = None) -> FlowNotice | None:
     """Return a notice if a retry would not use the current flow. A bundle is compared with the working directory."""
     if split_app_base(run.flow_base) is not None:
         return None  # A retry moves the run of an app to the current release.
@@ -153,7 +154,7 @@ async def describe_python_changes(source: RunReader, run: RunView) -> FlowNotice
     below = run.flow_base.partition("/")[2] or "."
     bundled = {os.path.relpath(file.path, below): file.sha256 for file in await bundled_files(source, run)}  # noqa: ASYNC240
     with suppress(OSError):
-        return await off_loop(lambda: _describe(run, targets, bundled))
+        return await off_loop(lambda: _describe(run, targets, bundled, load))
     return None
 
 
@@ -178,7 +179,7 @@ def _describe_edited(run: RunView, pinned_at: int) -> FlowNotice | None:
     return None
 
 
-def _describe(run: RunView, targets: set[str], bundled: dict[str, str]) -> FlowNotice | None:
+def _describe(run: RunView, targets: set[str], bundled: dict[str, str], load: LoadFlow | None) -> FlowNotice | None:
     base = Path.cwd() if split_base(run.flow_base) else Path(run.flow_base)
     task_files = {file for target in targets if (file := source_of(target, base)) and file.is_relative_to(base)}
     files = task_files.union(sorted(base.glob("*.py"))[:MAX_FLOWS])
@@ -195,7 +196,7 @@ def _describe(run: RunView, targets: set[str], bundled: dict[str, str]) -> FlowN
         return _edit_notice(run, edited[0], flow, "plan and files") if edited else None
     edited = [os.path.relpath(module) for module in modules if _is_newer(module, run)]
     # Any other file may be a script that runs the flow when it is imported.
-    plan = _compile(run, flow) if edited and file in task_files else None
+    plan = _compile(run, flow, load) if load and edited and file in task_files else None
     return _edit_notice(run, edited[0], flow, plan=plan) if edited and not _is_same_plan(run, plan) else None
 
 
@@ -210,10 +211,10 @@ def _flows_in(file: Path, name: str) -> Iterator[str]:
                         yield node.name
 
 
-def _compile(run: RunView, flow: str) -> Plan | None:
+def _compile(run: RunView, flow: str, load: LoadFlow) -> Plan | None:
     """Return the plan that a run would get from a flow, or None if that is invalid. This imports user code."""
     with suppress(GraftError):
-        return with_executor(as_selected(run, compile_flow(flow, allow_outside=True).plan), run.plan.executor)
+        return with_executor(as_selected(run, load(flow)), run.plan.executor)
     return None
 
 

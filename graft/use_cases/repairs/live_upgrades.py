@@ -19,8 +19,8 @@ from graft.service.release_moves import MATCHES_HISTORY
 from graft.statuses import FINAL
 from graft.use_cases.explanations.outline import has_async_flow
 from graft.use_cases.repairs.planner import Planner, RepairPlan, carry_out, check_upgrade, read_version
+from graft.use_cases.repairs.retries import describe_upgrade
 from graft.use_cases.repairs.stale_steps import retry_warnings
-from graft.use_cases.repairs.upgrade_preview import describe_upgrade
 
 
 @frozen

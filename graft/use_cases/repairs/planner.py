@@ -175,7 +175,7 @@ class Planner:
         elif version is None:
             stale = await stale_in_retry(reader, run, path, self._check, retry.stale)
             if self._check.reads_files and has_local_files(run):
-                edit = await find_flow_edit(reader, run, may_import=self._may_import)
+                edit = await find_flow_edit(reader, run, self._check.load_flow)
                 stale = evolve(stale, effect=refuse_old_definitions(run, path, stale.effect, edit))
         elif run.app:  # It has no files to compare.
             stale = StaleSteps(

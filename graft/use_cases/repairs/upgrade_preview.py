@@ -11,9 +11,8 @@ from attrs import frozen
 
 from graft.api.json_records import walk_steps
 from graft.errors import RunConflict
-from graft.formatting import join_names
 from graft.plan.calls import is_function
-from graft.plan.migration import NodeChange, compare_plans, short_hash
+from graft.plan.migration import NodeChange, compare_plans
 from graft.statuses import BLOCKED_BY_FAILURE, FINAL, NEVER_STARTED, NOT_SELECTED
 from graft.use_cases.explanations.failures import undone_steps
 from graft.use_cases.explanations.outline import plan_path, topological_order
@@ -23,10 +22,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
     from graft.api.inspection import RetryEffect
-    from graft.api.operations import Upgrade
     from graft.api.runs import RunView
     from graft.plan import Block, Node, Plan
-    from graft.use_cases.repairs.stale_steps import StaleSteps
 
 EffectKind = Literal["keep", "rerun", "new", "gone", "later", "replay", "excluded"]
 FAILED = "it did not succeed"
@@ -164,15 +161,3 @@ def check_same_flow(view: RunView, plan: Plan) -> None:
     """Raise RunConflict if `plan` belongs to a different flow than the run."""
     if plan.name != view.name:
         raise RunConflict(f"run {view.run_id} belongs to the flow {view.name}, not {plan.name}")
-
-
-def describe_upgrade(view: RunView, upgrade: Upgrade, stale: StaleSteps) -> list[str]:
-    """Describe what an upgrade will do."""
-    plan = as_selected(view, upgrade.plan)
-    hashes = "to new code" if plan == view.plan else f"from plan {short_hash(view.plan)} to {short_hash(plan)}"
-    lines = [f"upgrade {view.run_id} ({view.name}) {hashes}, generation {view.generation + 1}"]
-    lines += describe_effects(list(upgrade_effects(view, plan, upgrade.keep, stale.effect, stale.reasons)))
-    if stale.items:
-        items = [f"{change.step} ({change.reason})" for change in stale.items]
-        lines.append(f"  also runs again, with what followed: {join_names(items)}")
-    return lines
