@@ -1,7 +1,5 @@
 """Identifiers of runs and steps."""
 
-from __future__ import annotations
-
 import re
 from hashlib import sha256
 from typing import Final

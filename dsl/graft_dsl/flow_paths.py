@@ -1,7 +1,5 @@
 """Finding the paths of unnamed flows (`graft.plan.flow_paths`)."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The protocol and records for cluster administration."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from typing import Protocol
 

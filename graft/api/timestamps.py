@@ -1,7 +1,5 @@
 """Machine-readable timestamps."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 

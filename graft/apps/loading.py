@@ -1,7 +1,5 @@
 """Importing an app, or another object, that a command names as `module:attribute`."""
 
-from __future__ import annotations
-
 import importlib
 import importlib.util
 import os

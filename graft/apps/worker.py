@@ -1,7 +1,5 @@
 """The worker of an app, which runs steps in a process that it does not own."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 

@@ -4,8 +4,6 @@
 connections, which `graft config check` reports and `graft serve` enforces.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Iterator

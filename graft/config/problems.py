@@ -1,7 +1,5 @@
 """Configuration diagnostics."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from attrs import frozen

@@ -1,7 +1,5 @@
 """The settings that limit the rate of requests."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -3,8 +3,6 @@
 Tracebacks appear as indented lines or as a JSON field.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import sys

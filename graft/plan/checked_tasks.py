@@ -3,8 +3,6 @@
 It is added to each assignment and is not stored, so it also reaches the checks of calls that were recorded earlier.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from attrs import evolve

@@ -1,7 +1,5 @@
 """The Python interpreter, which a web server may have embedded or patched."""
 
-from __future__ import annotations
-
 import os
 import select
 import sys

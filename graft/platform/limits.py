@@ -1,7 +1,5 @@
 """The CPUs and memory available to this process."""
 
-from __future__ import annotations
-
 import os
 import signal
 import time

@@ -1,7 +1,5 @@
 """Process inspection, through `/proc` on Linux and psutil elsewhere."""
 
-from __future__ import annotations
-
 import os
 import time
 

@@ -1,7 +1,5 @@
 """Unix socket addresses and peer credentials."""
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

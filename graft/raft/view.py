@@ -1,7 +1,5 @@
 """Precomputed lookups for a configuration."""
 
-from __future__ import annotations
-
 from graft.raft.records import Configuration, Role
 
 

@@ -1,7 +1,5 @@
 """Preparing the params of the library's starts. `graft.programs.params` decides their stored form."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

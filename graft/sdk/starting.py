@@ -3,8 +3,6 @@
 Without either, an engine process has to provide the service, and gets the starts in a call.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """Validation of approvals, rejections and signals."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -3,8 +3,6 @@
 See `graft.engine.operations.joint_retries`.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from functools import partial
 

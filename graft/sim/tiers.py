@@ -1,7 +1,5 @@
 """Selection of a flow simulation tier by name."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -12,8 +12,6 @@
 by `migration.py`.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import stat

@@ -3,8 +3,6 @@
 All calls block and may raise OSError.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Protocol

@@ -1,7 +1,5 @@
 """The headers with which a client starts a call."""
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from typing import Final
 

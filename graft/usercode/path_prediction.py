@@ -7,8 +7,6 @@ Locking a file when the task opens it was rejected: that misses subprocesses and
 wait, and can deadlock.
 """
 
-from __future__ import annotations
-
 import ast
 import builtins
 import datetime

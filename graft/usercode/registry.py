@@ -3,8 +3,6 @@
 A flow refers to them by name, as in `python = "planner"`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

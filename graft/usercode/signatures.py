@@ -1,7 +1,5 @@
 """Signatures of Python targets and how they use their arguments, for compile-time checks in `graft_dsl`."""
 
-from __future__ import annotations
-
 import ast
 import functools
 import inspect

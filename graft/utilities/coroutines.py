@@ -1,7 +1,5 @@
 """Running of coroutines without an event loop, so that synchronous and async callers can share one implementation."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 
 

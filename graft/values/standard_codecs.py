@@ -1,7 +1,5 @@
 """Exact codecs for the standard library's types. A view is the documented JSON form."""
 
-from __future__ import annotations
-
 import base64
 import ipaddress
 from collections import Counter, OrderedDict, defaultdict, deque

@@ -1,7 +1,5 @@
 """Descriptions of tabular values. They contain no data, so they need no redaction."""
 
-from __future__ import annotations
-
 from graft.plan.tags import Body
 
 

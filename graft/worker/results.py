@@ -1,7 +1,5 @@
 """JSON encoding and validation of step results."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import math

@@ -3,8 +3,6 @@
 It may be meant for another program, such as Docker or Jinja. So it is an error only if it names a value of this flow.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

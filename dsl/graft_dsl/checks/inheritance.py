@@ -3,8 +3,6 @@
 Its own keys take precedence, then the step's, then `[defaults]`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

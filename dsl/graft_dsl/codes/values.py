@@ -1,7 +1,5 @@
 """Codes for files, keys and values."""
 
-from __future__ import annotations
-
 from graft_dsl.codes.code import Code, code
 
 CODES: tuple[Code, ...] = (

@@ -1,7 +1,5 @@
 """Completion of keys, values and expressions."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Iterator

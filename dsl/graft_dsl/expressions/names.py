@@ -1,7 +1,5 @@
 """Error messages for unknown variables and fields."""
 
-from __future__ import annotations
-
 import re
 
 import msgspec

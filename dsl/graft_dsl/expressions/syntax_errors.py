@@ -1,7 +1,5 @@
 """Messages and hints for unsupported syntax."""
 
-from __future__ import annotations
-
 import ast
 import keyword
 import re

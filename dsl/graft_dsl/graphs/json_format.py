@@ -1,7 +1,5 @@
 """JSON output: flat lists of nodes and edges, identified by path."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

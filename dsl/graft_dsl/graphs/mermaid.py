@@ -1,7 +1,5 @@
 """Mermaid flowchart output."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from graft.plan.actions import ALL_ACTIONS, Outline

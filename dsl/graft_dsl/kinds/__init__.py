@@ -1,7 +1,5 @@
 """Node kinds. Each action in `graft.plan.actions` needs a module here, named after its key, that defines `KIND`."""
 
-from __future__ import annotations
-
 from importlib import import_module
 
 from graft.plan.actions import ACTIONS

@@ -1,7 +1,5 @@
 """The `http` kind: an HTTP request."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

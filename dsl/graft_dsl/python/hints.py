@@ -1,7 +1,5 @@
 """Translation of diagnostics from TOML syntax to Python syntax."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

@@ -1,7 +1,5 @@
 """AST access to the source of flow functions."""
 
-from __future__ import annotations
-
 import ast
 import linecache
 from collections.abc import Callable

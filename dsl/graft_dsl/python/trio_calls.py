@@ -1,7 +1,5 @@
 """Static detection of Trio's functions in an async flow, whose event loop is asyncio's."""
 
-from __future__ import annotations
-
 import ast
 import sys
 from collections.abc import Callable, Iterator

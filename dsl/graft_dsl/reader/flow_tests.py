@@ -10,8 +10,6 @@
     expect = ["attempts('charge') == 1"]
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The reader for `[params.NAME]`: type, default and constraints."""
 
-from __future__ import annotations
-
 import math
 import re
 from typing import Any

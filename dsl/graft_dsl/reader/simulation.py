@@ -3,8 +3,6 @@
 See `graft.plan.sim_settings` for how steps are named.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from itertools import islice

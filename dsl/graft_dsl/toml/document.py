@@ -1,7 +1,5 @@
 """TOML parsing, with limits on document size and integers."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The life of a child, whether it is a new interpreter or a fork: enter the lifespan, and serve the parent."""
 
-from __future__ import annotations
-
 import io
 import socket
 import sys

@@ -1,7 +1,5 @@
 """Headings for the help of a command that has many options."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 

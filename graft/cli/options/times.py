@@ -1,7 +1,5 @@
 """Points in time on the command line."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from datetime import datetime
 

@@ -1,7 +1,5 @@
 """Text and JSON output for apps, their releases and their workers."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Sequence
 from typing import Any, Final

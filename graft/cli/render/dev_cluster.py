@@ -1,7 +1,5 @@
 """The status display of `graft dev`."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 from contextlib import AbstractContextManager, nullcontext, suppress

@@ -1,7 +1,5 @@
 """Rendering of run and step explanations."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterator, Sequence
 from typing import Final

@@ -1,7 +1,5 @@
 """Text and JSON output for the queues of flows."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Rendering of a single step for `graft show RUN STEP`."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Sequence
 from shlex import quote

@@ -1,7 +1,5 @@
 """Plain-text tables."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator, Sequence
 

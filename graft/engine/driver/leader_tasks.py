@@ -1,7 +1,5 @@
 """Background tasks that run only on the leader."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 

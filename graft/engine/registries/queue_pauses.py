@@ -9,8 +9,6 @@ A pause belongs to the app, so no release affects it. It stops no clock: a `queu
 wanted, whatever has delayed it.
 """
 
-from __future__ import annotations
-
 from graft.engine import dispatch
 from graft.engine.commands import PauseQueue
 from graft.engine.records import QueuePause

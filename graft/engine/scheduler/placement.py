@@ -12,8 +12,6 @@ Required affinity rules that waiting alone cannot satisfy are an *obstacle*. A m
 expected back, so it is not one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final, NamedTuple
 

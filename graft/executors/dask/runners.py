@@ -4,8 +4,6 @@ Starting Python costs more than a short step, so job runners are reused, though 
 supervisor kills them if the worker dies.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket

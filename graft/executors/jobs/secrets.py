@@ -1,7 +1,5 @@
 """The separation of an attempt's secrets, which travel in `Job.secrets`, from its request in the store."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from contextlib import suppress

@@ -2,8 +2,6 @@
 
 # ruff: noqa: RUF009 - `setting` makes attrs fields
 
-from __future__ import annotations
-
 from attrs import frozen
 
 from graft.config.fields import every, matches, setting

@@ -2,8 +2,6 @@
 
 # ruff: noqa: RUF009  (`setting` returns an attrs field)
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from itertools import zip_longest

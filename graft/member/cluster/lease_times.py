@@ -1,7 +1,5 @@
 """Lease timing parameters."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from attrs import frozen

@@ -1,7 +1,5 @@
 """The prober's view of the running cluster."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from graft.errors import Rejected

@@ -1,7 +1,5 @@
 """The steps common to restore, recovery and forced failover: checking the stop time, and counting affected runs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from itertools import chain
 from typing import Final

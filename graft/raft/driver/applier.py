@@ -3,8 +3,6 @@
 Applying pauses during a snapshot switch. The snapshot covers the entries already queued, and later ones wait.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """The follower's side of snapshot transfer: staging chunks and installing the result (section 7)."""
 
-from __future__ import annotations
-
 import zlib
 
 from graft.raft import corruption, election, repair

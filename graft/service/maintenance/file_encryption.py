@@ -3,8 +3,6 @@
 Each file is replaced atomically, and readers accept both forms, so the next start finishes an interrupted rewrite.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Reads of the audit chains."""
 
-from __future__ import annotations
-
 from typing import cast
 
 from graft.api.access import PAGE_ENTRIES, AuditPage

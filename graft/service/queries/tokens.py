@@ -1,7 +1,5 @@
 """Views of API tokens and browser sessions."""
 
-from __future__ import annotations
-
 from graft.api.access import TokenView
 from graft.engine.records import Token
 

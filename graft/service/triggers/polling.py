@@ -1,7 +1,5 @@
 """Polling of one file or flow trigger."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress

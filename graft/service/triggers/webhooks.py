@@ -1,7 +1,5 @@
 """Authentication, decoding and identification of webhook deliveries, on the member that receives them."""
 
-from __future__ import annotations
-
 import codecs
 import os
 import zlib

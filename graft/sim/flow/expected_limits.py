@@ -1,7 +1,5 @@
 """Estimates of the limits that are templates, for planning simulations and explaining their results."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

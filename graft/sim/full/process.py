@@ -5,8 +5,6 @@ Mocked steps run outside the process, like worker hosts: they continue while it 
 expires.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Readers of the tables in SQLite and DuckDB databases, and in Parquet and CSV files."""
 
-from __future__ import annotations
-
 import csv
 import io
 import shutil

@@ -1,7 +1,5 @@
 """The `graft serve` process: logging, signal handling and shutdown."""
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

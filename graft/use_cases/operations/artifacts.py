@@ -1,7 +1,5 @@
 """Selecting and downloading the artifacts of a run."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing, suppress

@@ -1,7 +1,5 @@
 """Parsing and validation of `graft replay --edit STEP=OUTCOME`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The host names and origins under which a server is reachable, and the cookies that it sets there."""
 
-from __future__ import annotations
-
 import hmac
 import ipaddress
 import re

@@ -1,7 +1,5 @@
 """The route that describes the form of an approval."""
 
-from __future__ import annotations
-
 from attrs import frozen
 
 from graft.api.params import ParamView, param_view

@@ -1,7 +1,5 @@
 """The route for the conversations of a run's agents."""
 
-from __future__ import annotations
-
 from typing import Annotated
 
 from msgspec import Meta

@@ -1,7 +1,5 @@
 """Flows and their deployed versions."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any
 
 from attrs import Factory, asdict, evolve, frozen

@@ -1,7 +1,5 @@
 """Routes for the named queues of apps."""
 
-from __future__ import annotations
-
 from attrs import frozen
 
 from graft.api.protocol import RunReader, Service

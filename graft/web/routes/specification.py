@@ -1,7 +1,5 @@
 """The route that describes the API."""
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any
 

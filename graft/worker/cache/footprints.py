@@ -21,8 +21,6 @@ kind        meaning
 ==========  =====================================================================================================
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from hashlib import sha256

@@ -1,7 +1,5 @@
 """The clock that stamps files. It advances in ticks, so it lags behind `time.time_ns`."""
 
-from __future__ import annotations
-
 import time
 from typing import Final
 

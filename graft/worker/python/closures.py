@@ -1,7 +1,5 @@
 """The function that an inline step calls (`graft.step`)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import inspect

@@ -1,7 +1,5 @@
 """Installation of the hooks that make Python's libraries aware of steps."""
 
-from __future__ import annotations
-
 import functools
 
 from graft.worker.debugging.breakpoints import hook_pdb

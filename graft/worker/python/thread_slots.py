@@ -1,7 +1,5 @@
 """The concurrency limit for synchronous functions."""
 
-from __future__ import annotations
-
 import trio
 
 

@@ -1,7 +1,5 @@
 """Patches that last while the worker imports the app."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

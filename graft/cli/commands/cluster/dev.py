@@ -1,7 +1,5 @@
 """`graft dev`: run a local development cluster."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

@@ -1,7 +1,5 @@
 """`graft approve`, `graft reject`, `graft signal` and `graft request`: respond to a waiting step."""
 
-from __future__ import annotations
-
 import os
 import secrets
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """`graft flows`: list, show, roll back and remove deployed flows."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 

@@ -1,7 +1,5 @@
 """`graft inbox`: list what needs attention."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from shlex import quote
 

@@ -1,7 +1,5 @@
 """`graft queue`: list, pause and resume the named queues of apps."""
 
-from __future__ import annotations
-
 import click
 
 from graft.api.protocol import Service

@@ -1,7 +1,5 @@
 """`graft resources`: show resource usage."""
 
-from __future__ import annotations
-
 import click
 
 from graft.api.json_records import resource_record

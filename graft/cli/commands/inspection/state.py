@@ -1,7 +1,5 @@
 """`graft state` and `graft stream`: read what a run has published and emitted."""
 
-from __future__ import annotations
-
 import click
 from attrs import asdict
 

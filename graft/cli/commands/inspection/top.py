@@ -1,7 +1,5 @@
 """`graft top`: monitor activity in the terminal."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """`graft certs`: generate development certificates."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

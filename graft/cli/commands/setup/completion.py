@@ -1,7 +1,5 @@
 """`graft completion`: print a shell completion script."""
 
-from __future__ import annotations
-
 import os
 
 import click

@@ -1,7 +1,5 @@
 """Paging, filtering and sampling of a run's history."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import cache
 

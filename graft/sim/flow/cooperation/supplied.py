@@ -1,7 +1,5 @@
 """The runs and deployed flows that the user supplies for a simulation."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 

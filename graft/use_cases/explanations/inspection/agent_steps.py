@@ -4,8 +4,6 @@ The steps of earlier releases have no labels. They are recognized by the envelop
 by the form of the key that the integration gave them.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from itertools import islice
