@@ -19,6 +19,7 @@ from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until
 FLOW = """
     graft = 1
     name = "shop"
+    take_turns = false
     [params.until]
     type = "string"
     default = "/"
