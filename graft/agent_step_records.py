@@ -4,6 +4,8 @@ Every step that an agent makes has two labels, which its template holds. What di
 which is stored next to the call's arguments. Neither identifies the call, so a replay ignores both.
 """
 
+from __future__ import annotations
+
 from typing import Final, Literal
 
 import msgspec

@@ -3,6 +3,8 @@
 Calling a task as a plain function also comes here, so each operation imports only what it needs.
 """
 
+from __future__ import annotations
+
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, NoReturn
 

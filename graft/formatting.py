@@ -1,5 +1,7 @@
 """Plain-text formatting of durations, timestamps, statuses and values."""
 
+from __future__ import annotations
+
 import json
 from collections.abc import Sequence
 from datetime import datetime

@@ -1,5 +1,7 @@
 """Identifiers of runs and steps."""
 
+from __future__ import annotations
+
 import re
 from hashlib import sha256
 from typing import Final

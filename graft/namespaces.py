@@ -4,6 +4,8 @@ The namespace is part of an object's stored name, so equal names in two namespac
 namespace are unqualified, so data from before namespaces existed needs no migration.
 """
 
+from __future__ import annotations
+
 import re
 from typing import Final
 

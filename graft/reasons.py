@@ -7,6 +7,8 @@ fields. A reason without fields, such as `SLEEPING`, is simply compared with its
 The engine branches on kinds too, so a stored reason must keep its kind, or old logs would replay differently.
 """
 
+from __future__ import annotations
+
 import re
 from datetime import UTC, datetime
 from functools import lru_cache

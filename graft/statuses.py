@@ -4,6 +4,8 @@ Identifiers and reason strings are stored in the log and matched by clients, so 
 descriptions in the tables may be reworded. `graft.reasons` parses the reasons.
 """
 
+from __future__ import annotations
+
 from typing import Final, Literal
 
 import msgspec

@@ -10,6 +10,8 @@ release loads them. So a module whose objects get stored calls
 `keep_released_names`.
 """
 
+from __future__ import annotations
+
 import sys
 from importlib import import_module
 from importlib.machinery import ModuleSpec

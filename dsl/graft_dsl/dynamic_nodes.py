@@ -3,6 +3,8 @@
 The nodes are serialized to a flow file first, so that diagnostics can show source lines.
 """
 
+from __future__ import annotations
+
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any

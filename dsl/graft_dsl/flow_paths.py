@@ -1,5 +1,7 @@
 """Finding the paths of unnamed flows (`graft.plan.flow_paths`)."""
 
+from __future__ import annotations
+
 import os
 from pathlib import Path
 

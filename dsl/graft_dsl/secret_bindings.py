@@ -8,6 +8,8 @@ Passing a reference as the param's value at run time would need no copies, but w
 `graft_dsl.checks.passed_secrets` has verified that every use of the param accepts a secret.
 """
 
+from __future__ import annotations
+
 import os
 from collections.abc import Mapping
 from typing import Any

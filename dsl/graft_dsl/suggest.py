@@ -1,5 +1,7 @@
 """Spelling suggestions and formatting helpers for diagnostics."""
 
+from __future__ import annotations
+
 from collections.abc import Iterable
 from itertools import islice
 

@@ -4,6 +4,8 @@ A secret has 256 random bits, so a fast, unsalted hash protects it. The hash is 
 secret and sends only the id, which keeps the secret out of the log and makes a repeated request harmless.
 """
 
+from __future__ import annotations
+
 import os
 from hashlib import sha256
 from typing import Final

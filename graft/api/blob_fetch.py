@@ -1,5 +1,7 @@
 """Fetching stored files and bundle manifests that may be on another member."""
 
+from __future__ import annotations
+
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from typing import Final, Protocol

@@ -3,6 +3,8 @@
 Its files are bundled even for a local data directory, so that editing them does not change a deployed version.
 """
 
+from __future__ import annotations
+
 import math
 import secrets
 from collections.abc import Callable, Mapping

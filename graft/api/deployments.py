@@ -1,5 +1,7 @@
 """Records for deployments and apps, with their schedules and triggers. Timestamps are Unix time in milliseconds."""
 
+from __future__ import annotations
+
 from typing import Any, Final
 
 from attrs import field, frozen

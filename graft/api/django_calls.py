@@ -1,5 +1,7 @@
 """The stored form of a call of a Django task, which `graft.django.Backend` writes and lists of runs read."""
 
+from __future__ import annotations
+
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,5 +1,7 @@
 """The exit codes, which are part of the public interface."""
 
+from __future__ import annotations
+
 SUCCEEDED = 0
 FAILED = 1
 USAGE = 2  # or an invalid flow

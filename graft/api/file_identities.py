@@ -1,5 +1,7 @@
 """The identity of the file at a path. Processes in different containers may find different files there."""
 
+from __future__ import annotations
+
 import os
 import stat
 from collections.abc import Iterable

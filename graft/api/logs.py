@@ -3,6 +3,8 @@
 A member that takes over a remote job copies its log from the beginning.
 """
 
+from __future__ import annotations
+
 import re
 from typing import Final
 

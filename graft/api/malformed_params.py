@@ -1,5 +1,7 @@
 """The check of the JSON that a worker converts to a `Decimal`, a tuple or the like (`graft.plan.param_types`)."""
 
+from __future__ import annotations
+
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress

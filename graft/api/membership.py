@@ -1,5 +1,7 @@
 """The protocol and records for cluster administration."""
 
+from __future__ import annotations
+
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from typing import Protocol
 

@@ -1,5 +1,7 @@
 """Descriptions of params, from which a front end builds a form."""
 
+from __future__ import annotations
+
 import json
 import re
 from typing import Any, Final

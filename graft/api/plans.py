@@ -1,5 +1,7 @@
 """Validation of untrusted plans. A malformed plan in the log would crash each leader in turn."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 from typing import Any, Final
 

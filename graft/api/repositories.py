@@ -1,5 +1,7 @@
 """The identity of the Git repository, or else the directory, from which an unnamed flow is deployed or scheduled."""
 
+from __future__ import annotations
+
 import re
 import subprocess
 from contextlib import suppress

@@ -5,6 +5,8 @@ waits therefore get one. The others share a poll that lists their runs, which me
 Some watches are reserved for the first second of a wait, so that long waits do not slow down a quick run.
 """
 
+from __future__ import annotations
+
 import copy
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress

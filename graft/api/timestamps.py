@@ -1,5 +1,7 @@
 """Machine-readable timestamps."""
 
+from __future__ import annotations
+
 from datetime import UTC, datetime
 
 

@@ -6,6 +6,8 @@ result was produced. A copy dates from the node's last real execution before it 
 because a retry deletes the records of undo steps.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 

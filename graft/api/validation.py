@@ -1,5 +1,7 @@
 """Validation of run ids, base directories, params and schedules."""
 
+from __future__ import annotations
+
 import os
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path

@@ -3,6 +3,8 @@
 This is the driver of `graft.apps.lifecycle`, which makes the decisions.
 """
 
+from __future__ import annotations
+
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress

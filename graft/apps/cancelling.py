@@ -4,6 +4,8 @@ It belongs to the app because only that knows its location and its outbox. A loo
 for missing, and let it start after it was cancelled.
 """
 
+from __future__ import annotations
+
 from collections.abc import Awaitable, Callable
 from contextlib import closing
 from typing import Final

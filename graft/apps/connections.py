@@ -1,5 +1,7 @@
 """A worker's clients: of a cluster, or of the process that owns the local data directory."""
 
+from __future__ import annotations
+
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

@@ -3,6 +3,8 @@
 If each release has its own directory, each also gets its own store, and the runs in the previous one wait for ever.
 """
 
+from __future__ import annotations
+
 import os
 from contextlib import suppress
 from pathlib import Path

@@ -4,6 +4,8 @@ It is registered when `App` is imported, and not with the first worker, because 
 thread has finished, and another thread may enter an app after that.
 """
 
+from __future__ import annotations
+
 import concurrent.futures.thread  # noqa: F401 - its exit hook must be registered before ours, to run after it
 import os
 import threading

@@ -1,5 +1,7 @@
 """A worker's temporary files: its copies of stored files, and the scratch directories of runs."""
 
+from __future__ import annotations
+
 import os
 import secrets
 import shutil

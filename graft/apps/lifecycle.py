@@ -9,6 +9,8 @@ outcome. When a stream ends, its unsettled attempts are reclaimed on the next. T
 the functions of flows, are cancelled instead. They count as settled as soon as their outcome is sent.
 """
 
+from __future__ import annotations
+
 from typing import Final, Literal, assert_never
 
 from attrs import define

@@ -1,5 +1,7 @@
 """Importing an app, or another object, that a command names as `module:attribute`."""
 
+from __future__ import annotations
+
 import importlib
 import importlib.util
 import os

@@ -4,6 +4,8 @@ A handler on the root logger would disable `logging.basicConfig`, so `Logger.cal
 is copied after the app's handlers have had it, because the filters of its logger and of those handlers may mask it.
 """
 
+from __future__ import annotations
+
 import logging
 import sys
 import traceback

@@ -8,6 +8,8 @@ not count: a caller may declare only the signature, to avoid the imports of the 
 An async flow is found and checked in the same way. A `def` flow needs no check, since its run has the caller's plan.
 """
 
+from __future__ import annotations
+
 import ast
 import importlib
 import importlib.util

@@ -1,5 +1,7 @@
 """`graft check MODULE:APP --live` for the starts that are still in the app's outbox. It only reads the table."""
 
+from __future__ import annotations
+
 import queue
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -4,6 +4,8 @@ They have a dedicated thread, so that they respond during a slow lifespan and ca
 does not depend on the cluster: a restart would not end an outage, and would discard the steps that outlast it.
 """
 
+from __future__ import annotations
+
 import threading
 import time
 from collections.abc import Callable, Iterator

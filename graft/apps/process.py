@@ -3,6 +3,8 @@
 A step that this release cannot start fails with `REPLAY`, which parks its run until another release can.
 """
 
+from __future__ import annotations
+
 import asyncio
 import hashlib
 import sys

@@ -1,5 +1,7 @@
 """The step options that an app refuses, because its steps are calls in whichever of its processes is free."""
 
+from __future__ import annotations
+
 from typing import Final
 
 from graft.errors import UsageError

@@ -1,5 +1,7 @@
 """The default release of an app: a digest of the source files that define its flows."""
 
+from __future__ import annotations
+
 import hashlib
 import inspect
 import linecache

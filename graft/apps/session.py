@@ -1,5 +1,7 @@
 """A worker's side of one `Attach` stream. The attempts, which may outlive it, are in `graft.apps.attempts`."""
 
+from __future__ import annotations
+
 import time
 from collections.abc import AsyncIterable, Callable, Iterable
 from contextlib import suppress

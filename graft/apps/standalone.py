@@ -1,5 +1,7 @@
 """A process that does nothing but work for an app: `graft worker`."""
 
+from __future__ import annotations
+
 import asyncio
 import logging
 from collections.abc import Callable

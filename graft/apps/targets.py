@@ -22,6 +22,8 @@ Modules are imported as the program itself would import them. Unlike `graft.user
 `sys.path` nor `sys.modules`.
 """
 
+from __future__ import annotations
+
 import importlib
 import inspect
 import sys

@@ -5,6 +5,8 @@ reports one only if no flow there could call it. That is a mere warning if the c
 could make it valid.
 """
 
+from __future__ import annotations
+
 import linecache
 import sys
 from collections.abc import Iterator

@@ -1,5 +1,7 @@
 """The worker of an app, which runs steps in a process that it does not own."""
 
+from __future__ import annotations
+
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 

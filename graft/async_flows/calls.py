@@ -4,6 +4,8 @@ The language passes such calls here through `graft.flow_runtime`. Each function 
 awaitable that starts it (`steps`).
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from string.templatelib import Template
 from typing import Any, Final, NoReturn

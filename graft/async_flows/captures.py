@@ -4,6 +4,8 @@ Only immutable values count, because a replay does not repeat what earlier steps
 of `Call.digest`, so a change to it needs a new `HISTORY_VERSION`.
 """
 
+from __future__ import annotations
+
 import dataclasses
 import dis
 from contextlib import suppress

@@ -7,6 +7,8 @@ are then set to zero, which the engine treats as already over.
 `heartbeat` is left to the compiler: it is an interval, which no deadline makes shorter.
 """
 
+from __future__ import annotations
+
 from collections.abc import Mapping
 from typing import Any, Final
 

@@ -6,6 +6,8 @@ Decoding can fail for a passing reason, such as a blob that has yet to be fetche
 flow can see, and the same event can be decoded again.
 """
 
+from __future__ import annotations
+
 from functools import partial
 from typing import Any, Final
 

@@ -9,6 +9,8 @@ unrecorded when it reaches the end of the journal. That one rule covers the firs
 whose outcome was lost.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from contextvars import Context
 from functools import partial

@@ -1,5 +1,7 @@
 """The life of a flow's function on its loop: its start, the tasks that it leaves behind, and its end."""
 
+from __future__ import annotations
+
 import time
 import traceback
 from collections import deque

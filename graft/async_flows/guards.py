@@ -18,6 +18,8 @@ installed only when a flow's function first runs, and it begins with one lookup 
 Python only warns of a coroutine that is never awaited. In a flow, that skips steps or makes a condition true.
 """
 
+from __future__ import annotations
+
 import asyncio
 import os
 import sys

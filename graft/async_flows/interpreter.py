@@ -4,6 +4,8 @@ A new version of one of them is most likely to break Graft here. Each item gives
 `tests/async_flows/test_interpreter.py` that fails if its assumption no longer holds.
 """
 
+from __future__ import annotations
+
 import asyncio
 import ctypes
 import dis

@@ -1,5 +1,7 @@
 """The awaitable that `.map()` returns inside an async flow."""
 
+from __future__ import annotations
+
 import asyncio
 from collections.abc import Callable, Mapping
 from typing import Any, Self

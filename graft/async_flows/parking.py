@@ -6,6 +6,8 @@ the journal to where this began. A step's exception knows that position. For the
 one at which a task ended with it, or made or cancelled a call while handling it.
 """
 
+from __future__ import annotations
+
 import asyncio
 
 from graft.async_flows.exceptions import MAX_DEPTH, origin_of, position_of

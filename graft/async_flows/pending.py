@@ -3,6 +3,8 @@
 A call is *unrecorded* until the journal lists it, and *recorded* from then until its `finish` event (`call_table`).
 """
 
+from __future__ import annotations
+
 import asyncio
 from itertools import islice
 from typing import Any, Final, NamedTuple

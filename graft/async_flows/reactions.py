@@ -4,6 +4,8 @@ They are not calls, and the journal does not list them. Each has the position of
 to the activation that advances `seen` past that position. So a replay sends none again, and a lost outcome loses none.
 """
 
+from __future__ import annotations
+
 from typing import NamedTuple
 
 import msgspec

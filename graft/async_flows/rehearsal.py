@@ -4,6 +4,8 @@ A worker only warns of a change to a file. In a rehearsal, `graft.async_flows.gu
 has created the file itself with `tempfile`.
 """
 
+from __future__ import annotations
+
 import os
 from pathlib import Path
 from typing import Any, Final, Protocol

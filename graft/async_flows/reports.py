@@ -4,6 +4,8 @@ The worker sends `Report.activation` as the `adds` of the attempt's outcome (`gr
 `graft.engine.calls.settle` records it.
 """
 
+from __future__ import annotations
+
 from typing import Any, Literal, NamedTuple
 
 import msgspec

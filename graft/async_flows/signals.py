@@ -8,6 +8,8 @@ The activation reports the reason, which the engine stores for the sender and fo
 In a history of version 0, the mismatch is raised in the flow instead.
 """
 
+from __future__ import annotations
+
 from typing import Any
 
 from attrs import evolve, frozen

@@ -4,6 +4,8 @@ In `await fetch(url, timeout=5)`, the function gets every keyword that it accept
 is any keyword with a trailing `_`.
 """
 
+from __future__ import annotations
+
 import functools
 import inspect
 from collections.abc import Callable, Collection

@@ -1,5 +1,7 @@
 """The line of user code, as `file:number`, at which a flow makes a call or waits."""
 
+from __future__ import annotations
+
 import os
 from dis import opname
 from functools import cache

@@ -4,6 +4,8 @@ A spec is compiled only when its step is recorded (`templates`), so a replay nee
 and sub-flows bypass the compiler. They are stored exactly, and the node reads them from the variable `ARGUMENTS`.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Container, Mapping
 from contextvars import Context
 from functools import partial

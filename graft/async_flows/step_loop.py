@@ -4,6 +4,8 @@ Nothing here reads the journal or reports to the engine, and the code that calls
 or replaying. `execution` does those, between the times at which the flow's code runs.
 """
 
+from __future__ import annotations
+
 import asyncio
 import math
 import sys

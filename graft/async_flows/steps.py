@@ -3,6 +3,8 @@
 A step's arguments are encoded when it is created, so later mutations do not affect it. It starts when it is awaited.
 """
 
+from __future__ import annotations
+
 import asyncio
 import sys
 import types

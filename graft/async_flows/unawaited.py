@@ -4,6 +4,8 @@ Python only warns about these. In a flow, a forgotten `await` skips steps or mak
 run. A cancellation can legitimately prevent an `await`, so nothing that was created before one is reported.
 """
 
+from __future__ import annotations
+
 from itertools import count
 from typing import NamedTuple
 

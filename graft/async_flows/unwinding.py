@@ -8,6 +8,8 @@ A flow may also catch a failure, leave the blocks around it normally, and raise 
 exception. So when a call fails, each task around it notes the lines that the exception would have run on its way out.
 """
 
+from __future__ import annotations
+
 import sys
 from collections.abc import Iterator
 from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE

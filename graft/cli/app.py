@@ -1,5 +1,7 @@
 """The root command, which imports each subcommand on demand."""
 
+from __future__ import annotations
+
 from importlib import import_module
 
 import click

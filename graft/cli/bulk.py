@@ -1,5 +1,7 @@
 """The preview, the confirmation and the progress of the commands that act on the runs that match filters."""
 
+from __future__ import annotations
+
 import sys
 from collections import Counter
 from collections.abc import Sequence

@@ -4,6 +4,8 @@ Click's `Command.main` is bypassed because it maps a broken pipe to exit code 1 
 handles both differently (see `graft.cli.render.errors`).
 """
 
+from __future__ import annotations
+
 import atexit
 import gc
 import os

@@ -1,5 +1,7 @@
 """Following a local or remote run: progress display, Ctrl-C handling and idle detection."""
 
+from __future__ import annotations
+
 import os
 import sys
 import time

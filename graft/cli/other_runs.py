@@ -3,6 +3,8 @@
 A command exits only if two successive reads show the same idle runs, since it cannot read them atomically.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Hashable
 from contextlib import aclosing
 

@@ -3,6 +3,8 @@
 This module imports neither the commands nor Click, which would dominate the time that `graft --help` takes.
 """
 
+from __future__ import annotations
+
 import sys
 import textwrap
 from collections.abc import Iterator, Mapping

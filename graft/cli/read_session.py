@@ -3,6 +3,8 @@
 For a data directory, the coroutine is driven without an event loop, so that `graft show` need not import Trio.
 """
 
+from __future__ import annotations
+
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import AbstractContextManager, aclosing, asynccontextmanager, contextmanager, nullcontext
 from functools import partial

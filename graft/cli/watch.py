@@ -1,5 +1,7 @@
 """The refresh loop of `graft top` and `graft runs --watch`."""
 
+from __future__ import annotations
+
 import shutil
 import sys
 from collections.abc import Awaitable, Callable, Iterable

@@ -1,5 +1,7 @@
 """Parsing of member addresses: `HOST:PORT` or `unix:PATH`, optionally separated by commas."""
 
+from __future__ import annotations
+
 from collections.abc import Iterable
 from ipaddress import ip_address
 

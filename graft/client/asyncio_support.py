@@ -4,6 +4,8 @@ A client that is opened under asyncio lives in a `TrioThread`. Its methods run t
 (iterators and callbacks) stays in the caller's loop.
 """
 
+from __future__ import annotations
+
 import asyncio
 import inspect
 from collections.abc import AsyncGenerator, AsyncIterable, Callable, Collection, Iterable

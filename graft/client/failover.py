@@ -3,6 +3,8 @@
 They do no I/O, so `Link` on Trio and the library's starts in the caller's own thread make the same ones.
 """
 
+from __future__ import annotations
+
 import math
 from collections.abc import Mapping, Sequence
 from typing import Final, TypeGuard

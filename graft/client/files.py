@@ -1,5 +1,7 @@
 """Downloads of stored files and backups."""
 
+from __future__ import annotations
+
 from collections.abc import AsyncGenerator
 from hashlib import sha256 as new_sha256
 from typing import Any, BinaryIO

@@ -1,5 +1,7 @@
 """Starts whose values do not fit in a log entry."""
 
+from __future__ import annotations
+
 from attrs import evolve
 
 from graft.api.spilled_values import spill_start

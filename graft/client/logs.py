@@ -4,6 +4,8 @@ Each member gets a separate link with a short timeout, so that an unreachable on
 lines of unreachable and removed members come from the archive, which any member can serve.
 """
 
+from __future__ import annotations
+
 import copy
 import heapq
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence

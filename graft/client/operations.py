@@ -4,6 +4,8 @@ A member rejects an operation that has already taken effect. After a lost respon
 state before it resends the request or reports the rejection.
 """
 
+from __future__ import annotations
+
 import secrets
 from typing import Any
 

@@ -3,6 +3,8 @@
 A background task reads the connection, because a generator must not hold a nursery or cancel scope across `yield`.
 """
 
+from __future__ import annotations
+
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, asynccontextmanager
 from functools import partial

@@ -4,6 +4,8 @@ Outside the main thread, Trio installs no signal handler and no wakeup descripto
 only one Trio run per thread and makes sniffio's answer ambiguous, and trio-asyncio, which patches asyncio globally.
 """
 
+from __future__ import annotations
+
 import asyncio
 import threading
 from collections.abc import AsyncGenerator, Awaitable, Callable

@@ -4,6 +4,8 @@ Unit suffixes are ignored, so `idle_timeout_seconds` receives `transport.idle_ti
 everywhere, and a new one needs no plumbing.
 """
 
+from __future__ import annotations
+
 import re
 from typing import Any
 

@@ -4,6 +4,8 @@
 connections, which `graft config check` reports and `graft serve` enforces.
 """
 
+from __future__ import annotations
+
 import ipaddress
 import re
 from collections.abc import Iterator

@@ -7,6 +7,8 @@ lists) use the flow language's converters, so flows and settings share one synta
 therefore walks the exception tree itself (see docs/decisions/0008).
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterator, Mapping
 from functools import cache
 from typing import Any

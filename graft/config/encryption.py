@@ -1,5 +1,7 @@
 """The settings for encryption at rest."""
 
+from __future__ import annotations
+
 from attrs import frozen
 
 from graft.config.fields import SecretText, matches, setting

@@ -6,6 +6,8 @@ The unit is part of the type, not the name. `Seconds` accepts `"5s"`, `"1h 30m"`
 accepts `"64MiB"` or a number of bytes.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from typing import Any, NewType, Union
 

@@ -2,6 +2,8 @@
 
 # ruff: noqa: RUF009 - `setting` makes attrs fields
 
+from __future__ import annotations
+
 import re
 from collections.abc import Iterator, Mapping
 from typing import Any

@@ -1,5 +1,7 @@
 """The settings for signing in through an OpenID Connect provider."""
 
+from __future__ import annotations
+
 from collections.abc import Collection
 from typing import Final
 

@@ -1,5 +1,7 @@
 """Configuration diagnostics."""
 
+from __future__ import annotations
+
 from collections.abc import Sequence
 
 from attrs import frozen

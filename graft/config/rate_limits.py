@@ -1,5 +1,7 @@
 """The settings that limit the rate of requests."""
 
+from __future__ import annotations
+
 from collections.abc import Mapping
 from typing import Final
 

@@ -13,6 +13,8 @@ An environment variable is a setting only if it contains a double underscore or 
 ignored, because Kubernetes sets variables such as `GRAFT_SERVICE_HOST` for a Service named `graft`.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any

@@ -9,6 +9,8 @@ None of the parsers provides these directly:
 * JSON: a second pass walks the text with the standard library's string scanner.
 """
 
+from __future__ import annotations
+
 import json
 import re
 from collections.abc import Callable, Iterator

@@ -1,5 +1,7 @@
 """Human-readable formatting of durations and sizes."""
 
+from __future__ import annotations
+
 from typing import Final
 
 TIMES: Final = ((86400, "d"), (3600, "h"), (60, "m"), (1, "s"))

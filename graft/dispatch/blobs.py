@@ -1,5 +1,7 @@
 """The stages that give an attempt's stored files an owner and replicas before its outcome is recorded."""
 
+from __future__ import annotations
+
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from functools import partial

@@ -5,6 +5,8 @@ holds the names of the variables with a salted 24-bit digest of each value, whic
 It also holds the run's working directory, and the path that the data directory had when the run started.
 """
 
+from __future__ import annotations
+
 import os
 from contextlib import suppress
 from functools import lru_cache

@@ -24,6 +24,8 @@ The attempts of apps run in no local process. They pass only `Tracing`, `BlobCla
 `AppWorkers` sends them to an attached worker.
 """
 
+from __future__ import annotations
+
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import cache

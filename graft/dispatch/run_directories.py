@@ -15,6 +15,8 @@ Shared code is removed once no unfinished run has used it and its hosts have exi
 cannot change it, so it is never archived.
 """
 
+from __future__ import annotations
+
 import logging
 import os
 import re

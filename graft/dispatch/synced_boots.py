@@ -5,6 +5,8 @@ hold its path. `DATA/synced-boots` lists the boots whose copies have been synced
 limits that list to the current boot, because its steps may change any of those copies.
 """
 
+from __future__ import annotations
+
 import os
 from contextlib import suppress
 from pathlib import Path

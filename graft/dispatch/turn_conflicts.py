@@ -1,5 +1,7 @@
 """The check of a run that takes the turn after another one: has that overwritten a file that this run builds on?"""
 
+from __future__ import annotations
+
 from contextlib import suppress
 from shlex import quote
 

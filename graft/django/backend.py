@@ -4,6 +4,8 @@ Each queue is one task of the app, which imports and calls the Django task that 
 would not work: Django has no registry of them, a caller can choose any queue, and priorities must compare across tasks.
 """
 
+from __future__ import annotations
+
 import json
 import re
 import secrets

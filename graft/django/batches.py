@@ -1,5 +1,7 @@
 """The starts of `enqueue_many`, in the form in which a Django app ties them to a transaction."""
 
+from __future__ import annotations
+
 from dataclasses import dataclass, replace
 
 from graft.django.transactions import Address, Starts, fix_address

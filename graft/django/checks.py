@@ -4,6 +4,8 @@ On SQLite, the relay deletes rows while the project's transactions run. By defau
 only when it first writes, and if it has read by then, SQLite fails it at once instead of letting it wait.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 

@@ -1,5 +1,7 @@
 """The parts of an app that a project's settings name: modules of its installed applications, and task backends."""
 
+from __future__ import annotations
+
 from collections.abc import Sequence
 from functools import cache
 from importlib import import_module

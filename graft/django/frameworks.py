@@ -4,6 +4,8 @@ They read the same setting, but share no class, exception or signal. A project o
 packages still imports the backport, so each task is served with the classes of its own.
 """
 
+from __future__ import annotations
+
 from importlib import import_module
 from importlib.util import find_spec
 from typing import Any, Final

@@ -9,6 +9,8 @@ blocks is the inner one, and has no callback for a savepoint, which is all that 
 `ATOMIC_REQUESTS`. Nor does it have one before a commit, so the connection's method is wrapped until that commit.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Sequence
 from functools import cache
 from typing import Any

@@ -1,5 +1,7 @@
 """The calls of Django's tasks in a recording test, which lists them like those of the app's own tasks."""
 
+from __future__ import annotations
+
 import inspect
 import json
 from typing import Any

@@ -5,6 +5,8 @@ stream, which is recorded before the outcome, is redacted, and is deleted with t
 executions have failed, and the stream only adds their details. A timeout has none.
 """
 
+from __future__ import annotations
+
 import traceback
 from collections.abc import Iterator, Sequence
 from contextlib import suppress

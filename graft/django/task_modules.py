@@ -5,6 +5,8 @@ a process has imported differs between a web server and a worker. So this reads 
 without importing them.
 """
 
+from __future__ import annotations
+
 import hashlib
 import sys
 from collections.abc import Iterator, Sequence

@@ -1,5 +1,7 @@
 """The lookup of the Django task that a run names, and the check that this release can call it."""
 
+from __future__ import annotations
+
 import json
 from collections.abc import Mapping, Sequence
 from types import FunctionType

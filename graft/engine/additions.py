@@ -3,6 +3,8 @@
 The limits are checked before a success is recorded. A step that exceeds them fails, and its result is discarded.
 """
 
+from __future__ import annotations
+
 from hashlib import blake2b
 from typing import Final
 

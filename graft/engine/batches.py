@@ -11,6 +11,8 @@ Due timers are the exception. Members hold different obsolete timers, so they ca
 the last one in the command instead (`timer_cutoff`).
 """
 
+from __future__ import annotations
+
 import heapq
 from typing import Final
 

@@ -26,6 +26,8 @@ A restart is a success that empties the journal instead of ending the scope. The
 record must be in memory to be deleted. So the next activation deletes them, for which `prefetch` loads the run.
 """
 
+from __future__ import annotations
+
 from collections.abc import Container, Iterable
 from itertools import islice
 from typing import Final

@@ -5,6 +5,8 @@ It is built for the first reader, and then follows the records that await write-
 Maintaining it at each transition instead would slow down the engines that nobody reads.
 """
 
+from __future__ import annotations
+
 from bisect import bisect_left, insort
 from collections import Counter
 from collections.abc import Iterator, Mapping

@@ -8,6 +8,8 @@ A journal does not show what a branch will call later. So a key is *contested* a
 taken it. Waiting for a second call of the task was rejected, because the first has trusted its check by then.
 """
 
+from __future__ import annotations
+
 from itertools import accumulate
 from typing import Final
 

@@ -10,6 +10,8 @@ the join of a race, and the successors of that step would start.
 No replay rule is needed, because only plans that set `fail_fast` and runs with `keep_going` defer a failure.
 """
 
+from __future__ import annotations
+
 from bisect import bisect_left
 
 from graft.engine.records import NONE, Scope, Step

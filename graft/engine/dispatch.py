@@ -1,5 +1,7 @@
 """Assignment of queued steps to the members that have a free slot, and the handling of steps that none can run."""
 
+from __future__ import annotations
+
 from contextlib import closing
 from itertools import islice
 

@@ -3,6 +3,8 @@
 Effects are hints. After a restart, the driver derives them from the state again (`Engine.outstanding`).
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

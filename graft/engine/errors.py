@@ -4,6 +4,8 @@ The engine does not know step paths, so it writes `#SCOPE/ORDINAL` instead. `gra
 these references for display. No real path starts with `#`.
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 from graft.engine.records import Scope, Step

@@ -8,6 +8,8 @@ If added nodes have lasting effects (`Step.earlier`), a manual retry reruns them
 add different nodes.
 """
 
+from __future__ import annotations
+
 from graft.engine import steps
 from graft.engine.additions import check_limits, count_nodes
 from graft.engine.commands import AttemptSettled

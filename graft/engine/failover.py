@@ -9,6 +9,8 @@ The operator has confirmed that the old members are stopped, so their attempts l
 afterwards, and nothing can start until one registers.
 """
 
+from __future__ import annotations
+
 from functools import partial
 from typing import Final
 

@@ -9,6 +9,8 @@ The `anomaly` hook differs, because detection reads history and the clock. The l
 unassessed in the entry that finishes it, so the next leader makes the final report after a crash.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 from functools import partial
 

@@ -6,6 +6,8 @@ batched: they may overtake others, and the timeout counts from the start of the 
 computed `timeout`.
 """
 
+from __future__ import annotations
+
 from graft.engine.records import Scope, Step
 from graft.engine.replay_rules import ITEM_BATCH_RULES, PLAIN_COUNT_RULES
 from graft.engine.state import State

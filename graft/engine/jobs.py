@@ -11,6 +11,8 @@ A `JobRecord` outlasts its attempt until a member has removed the job. Orphans a
 from a listing that could include the jobs of a copy of this store.
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 from graft.engine.commands import ForgetJobs, JobReport

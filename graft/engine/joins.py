@@ -3,6 +3,8 @@
 Only the steps of a strict run have `Step.blockers`. In an older run, every skip merges.
 """
 
+from __future__ import annotations
+
 from graft.engine.graph import AFTER, CATCH, BlockGraph
 from graft.engine.records import Step
 from graft.engine.scheduler import ranking

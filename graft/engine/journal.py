@@ -11,6 +11,8 @@ another call, because events refer to them.
 `graft.engine.driver.activations.JournalReader`.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from itertools import pairwise

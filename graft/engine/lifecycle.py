@@ -4,6 +4,8 @@ Any other transition raises, which quarantines the run. The tables in `docs/inte
 these.
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 # Status -> transition -> new status. `reopen` is a manual retry, `doubt` means that a `once` step may have had its

@@ -1,5 +1,7 @@
 """The limits that apply to a step: those that it has recorded (`graft.plan.computed_limits`), or else its node's."""
 
+from __future__ import annotations
+
 from graft.engine.records import NONE, Scope, Step
 from graft.engine.state import State
 from graft.plan import Node

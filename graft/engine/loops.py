@@ -5,6 +5,8 @@ while the leader evaluates `until`. It then ends or creates the next iteration. 
 regardless of how many came before. The loop's result is read from its last iteration, not copied.
 """
 
+from __future__ import annotations
+
 from graft.engine import errors, steps
 from graft.engine.limits import scope_limit
 from graft.engine.records import Scope, Step

@@ -7,6 +7,8 @@ the `keys` table lets the inbox find that record without a scan. Retention keeps
 A notice lasts until a user dismisses the run, or until the code that added it withdraws it. It survives a retry.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterable
 from typing import Final
 

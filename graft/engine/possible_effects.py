@@ -9,6 +9,8 @@ A lost response alone (`Step.is_in_doubt`) does not cause an undo. The request m
 could overtake the payment, and a retry would then take the step for undone and pay again.
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 from graft.engine import notices

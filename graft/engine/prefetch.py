@@ -1,5 +1,7 @@
 """The stored data that each command needs in memory."""
 
+from __future__ import annotations
+
 from collections.abc import Iterable
 from typing import Any
 

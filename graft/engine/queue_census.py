@@ -3,6 +3,8 @@
 A step *waits in* its queue while it lacks only a worker, a slot or a pool. The slot lanes count those on disk.
 """
 
+from __future__ import annotations
+
 from typing import NamedTuple
 
 from graft.engine.records import Run, Step

@@ -4,6 +4,8 @@ The backoff before attempt n + 1 is `min(max, initial * factor ** (n - 1))`. Wit
 [0, backoff] (Brooker, "Exponential Backoff and Jitter", 2015). The random number comes from the command.
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 from graft.engine.replay_rules import GATEWAY_ERROR_RULES, UNSTARTED_JOB_RULES, UNUSABLE_RESULT_RULES

@@ -9,6 +9,8 @@ operations that delete or rewrite steps, and scanning a run's steps would make a
 A run that predates `COUNT_RULES` has no activity, and joins the counts when it next changes.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterable
 from functools import lru_cache
 from hashlib import blake2b

@@ -54,6 +54,8 @@ recurses, to the depth of the tree. The agenda is empty between sections, so it 
   therefore skips it, and its scope cannot close without having seen its outcome.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -4,6 +4,8 @@ An update is applied in the entry that records its step's success, and is also s
 therefore rebuild the state from the steps that do not rerun.
 """
 
+from __future__ import annotations
+
 from graft.engine import errors
 from graft.engine.records import Run, Scope, Step
 from graft.engine.state import State

@@ -5,6 +5,8 @@ the failover would miss later items, iterations, added nodes and retries. Instea
 join the queue, which is also when the inputs of its check exist.
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 from graft.engine.graph import JOB, BlockGraph

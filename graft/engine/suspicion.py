@@ -10,6 +10,8 @@ A run can wake in the middle of another run's section, so nothing here runs the 
 `graft.engine.driver.state.woken_runs` shows readers the same result in advance. Change the two together.
 """
 
+from __future__ import annotations
+
 from graft.engine import steps, suspects
 from graft.engine.limits import step_timeout
 from graft.engine.operations import key_choice, pause_start

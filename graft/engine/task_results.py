@@ -5,6 +5,8 @@ otherwise wait a further log entry. The leader still decides when the entry lack
 the outputs have to be spilled or refused.
 """
 
+from __future__ import annotations
+
 from graft.engine import scopes
 from graft.engine.commands import Decision
 from graft.engine.records import NONE, Step

@@ -15,6 +15,8 @@ Otherwise its successor would overlap the thread. Its root scope stays `finalisi
 The wait for a `once` attempt never expires: see `graft.engine.uncertainty`.
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 from graft.engine.commands import AttemptId

@@ -7,6 +7,8 @@ steps are in no queue, and its timers do not fire. To a reader, its steps are si
 No replay rule is needed, because only this release returns such attempts.
 """
 
+from __future__ import annotations
+
 from graft.engine.records import Run, Step
 from graft.engine.scheduler import gates
 from graft.engine.scheduler.pools import find_pool

@@ -28,6 +28,8 @@ No worker would report an attempt that never reached one, such as those that a d
 down. A worker therefore claims each attempt before starting it (`ClaimAttempt`), and an unclaimed one is requeued.
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 from graft.engine import contested_keys, jobs, possible_effects, steps, suspects, threads

@@ -5,6 +5,8 @@ is uncertain. A nested scope that succeeded is undone recursively. Race losers a
 it succeeds.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterable, Sequence
 
 from graft.engine import steps, uncertainty

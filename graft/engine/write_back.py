@@ -6,6 +6,8 @@ member drains on its own schedule, which must not affect `apply`.
 A drain also evicts finished steps, scopes and runs from memory.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final

@@ -6,6 +6,8 @@ only when its last executor rejects the job. Every process therefore repeats a s
 is idempotent. The tracker removes the route with the job's directory.
 """
 
+from __future__ import annotations
+
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Final

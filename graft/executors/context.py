@@ -1,5 +1,7 @@
 """What Graft passes to an executor type's `open_executor`."""
 
+from __future__ import annotations
+
 import os
 from collections.abc import Mapping
 from pathlib import Path

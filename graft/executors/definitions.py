@@ -5,6 +5,8 @@ defaults or a Dask address. A remote client gets only the member's settings: it 
 nothing in them may decide what the member connects to.
 """
 
+from __future__ import annotations
+
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractAsyncContextManager

@@ -4,6 +4,8 @@ Everything that belongs to a job is below `OWNER/KEY`, except its outcome: all o
 single listing polls any number of jobs.
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 DUPLICATE_EXIT_CODE: Final = 75

@@ -8,6 +8,8 @@ A value with shared parts, such as `[[x] * 100] * 100`, is small in memory but e
 therefore charges for a full traversal before a value is compared, sorted, hashed or encoded.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from enum import Flag, auto
 from typing import Any, Final

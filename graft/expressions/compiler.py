@@ -3,6 +3,8 @@
 The form compilers call back into `Compiler`, so they are injected to avoid an import cycle.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Mapping
 from typing import Any
 

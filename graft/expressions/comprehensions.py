@@ -4,6 +4,8 @@ A loop is charged up front for its item count times the size of its body, which 
 Comprehensions are eager, even inside `any` and `all`.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from typing import Any
 

@@ -6,6 +6,8 @@ command that prints its verdict, so the value decides, at run time.
 `or` refuses nothing: it may supply a default, and it passes true text on to whatever tests its result.
 """
 
+from __future__ import annotations
+
 from collections.abc import Sequence
 from typing import Any, Final
 

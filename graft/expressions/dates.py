@@ -4,6 +4,8 @@ Each takes a stored value, or the Python value that the `python` form has decode
 machine's time zone is an error, because members may differ in it.
 """
 
+from __future__ import annotations
+
 import re
 from datetime import date, datetime, time, timedelta, tzinfo
 from itertools import pairwise

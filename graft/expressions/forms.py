@@ -1,5 +1,7 @@
 """Compile functions for all expression forms except comprehensions and `python`."""
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from typing import Any, Final
 

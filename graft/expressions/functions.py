@@ -5,6 +5,8 @@ errors. Some functions have no `call` and are compiled specially: `default` catc
 reads a variable, and `as_type` and `bit_*` depend on Python types.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import Any

@@ -1,5 +1,7 @@
 """Implementations of the built-in functions declared in `functions`."""
 
+from __future__ import annotations
+
 import hashlib
 import math
 from operator import itemgetter

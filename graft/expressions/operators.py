@@ -4,6 +4,8 @@ Operators take the meter first, and the caller adds the location to their errors
 `MAX_INT_BITS`. Infinity and NaN are errors because JSON cannot represent them.
 """
 
+from __future__ import annotations
+
 import operator
 import re
 from collections.abc import Callable, Iterable

@@ -7,6 +7,8 @@ Generating Python source was rejected: it is about 1.5 times as fast, but its sa
 is slower in Python than closures.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from typing import Any
 

@@ -4,6 +4,8 @@ The compiler (`graft_dsl.lowering`) uses the form only where the plain operation
 Operations that select values (`max`, `sorted`, set operators) return them as they were stored.
 """
 
+from __future__ import annotations
+
 import decimal
 import operator
 from collections.abc import Callable

@@ -4,6 +4,8 @@ A value that does not have the stored form of its type is left as it is, and the
 are not enforced, and an operand of an unknown type is read with the type of the other one.
 """
 
+from __future__ import annotations
+
 import base64
 from collections.abc import Callable
 from contextlib import suppress

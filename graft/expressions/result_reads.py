@@ -5,6 +5,8 @@ harmless in a command's chatter, but an expression would compute with the altere
 read, and fails the step only if that would change.
 """
 
+from __future__ import annotations
+
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import suppress

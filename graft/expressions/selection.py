@@ -7,6 +7,8 @@ lookup with a `select` method then returns just those entries (`graft.plan.parts
 Invariant: a selection only saves work. A lookup may return more than was selected, and in any doubt returns the whole.
 """
 
+from __future__ import annotations
+
 from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from contextlib import suppress

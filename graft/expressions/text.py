@@ -4,6 +4,8 @@ Strings are unchanged and other values become JSON, so a value looks the same in
 responses. Floats use Python's shortest round-trip representation.
 """
 
+from __future__ import annotations
+
 import json
 import re
 from typing import Any

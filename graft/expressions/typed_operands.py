@@ -4,6 +4,8 @@ Subexpressions yield stored values, so whatever an expression merely selects or 
 opens its operands as deeply as it reads them. Evaluations that have seen no tag (`Meter.has_tags`) skip all of this.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 

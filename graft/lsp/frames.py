@@ -1,5 +1,7 @@
 """Content-Length framing of JSON-RPC messages."""
 
+from __future__ import annotations
+
 import json
 from collections.abc import Iterator
 from typing import Any, Final

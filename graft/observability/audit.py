@@ -1,5 +1,7 @@
 """The audit log: its records, and each member's own file. `graft.service.audit` replicates them."""
 
+from __future__ import annotations
+
 import errno
 import json
 import logging

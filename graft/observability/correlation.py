@@ -1,5 +1,7 @@
 """Request ids, which tie log records to the gRPC or HTTP request that caused them."""
 
+from __future__ import annotations
+
 import itertools
 import os
 import re

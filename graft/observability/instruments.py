@@ -5,6 +5,8 @@ demand by a `Reading`. Only `graft.observability.prometheus` imports prometheus-
 simulator can record metrics without loading it.
 """
 
+from __future__ import annotations
+
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping

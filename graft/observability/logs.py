@@ -3,6 +3,8 @@
 Tracebacks appear as indented lines or as a JSON field.
 """
 
+from __future__ import annotations
+
 import json
 import logging
 import sys

@@ -1,5 +1,7 @@
 """Export of a member's metrics through prometheus-client, without its global registry."""
 
+from __future__ import annotations
+
 from bisect import bisect_left
 from collections.abc import Iterator, Mapping
 from itertools import accumulate

@@ -1,5 +1,7 @@
 """The caller's Sentry trace, which a start passes to its run. Sentry is used only if the user's code imports it."""
 
+from __future__ import annotations
+
 import sys
 from typing import Any
 

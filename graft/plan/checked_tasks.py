@@ -3,6 +3,8 @@
 It is added to each assignment and is not stored, so it also reaches the checks of calls that were recorded earlier.
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 from attrs import evolve

@@ -7,6 +7,8 @@ The timeout of an `undo` or a `check` belongs to its step, under a key such as `
 fails the step before it has an effect that could not be undone.
 """
 
+from __future__ import annotations
+
 from contextlib import suppress
 from typing import Final
 

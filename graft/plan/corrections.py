@@ -10,6 +10,8 @@ changed in these ways, which such a comparison ignores:
 - An unnamed flow records its path, which also changes if its directory is moved.
 """
 
+from __future__ import annotations
+
 from attrs import evolve
 
 from graft.plan.actions import PythonAction

@@ -15,6 +15,8 @@ The summary of a param      A tab precedes each such key. The leader compares st
 Invariant: marks never change a call's digest or a cache key.
 """
 
+from __future__ import annotations
+
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any, Final
 

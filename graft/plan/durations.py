@@ -1,5 +1,7 @@
 """Durations as Python code passes them, inside and outside flows."""
 
+from __future__ import annotations
+
 import math
 from datetime import timedelta
 from numbers import Real

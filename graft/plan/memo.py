@@ -4,6 +4,8 @@ The engine process of `app.testing()` registers all flows of an app for every te
 member has its own caches, which release a plan when no run needs it.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Hashable
 from typing import Any, Final
 

@@ -4,6 +4,8 @@ A decoder's depth limit varies with the Python version and the call stack. Every
 member accepts, so depth is checked before decoding.
 """
 
+from __future__ import annotations
+
 MAX_JSON_DEPTH = 500
 """The nesting limit for results and params: half of the default recursion limit."""
 

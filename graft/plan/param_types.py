@@ -6,6 +6,8 @@ They are an entry of `Plan.flow_paths`, the one part of a plan that every suppor
 comparisons of plans ignore. A field of `Param` would have to wait for a cluster's upgrade, and break older clients.
 """
 
+from __future__ import annotations
+
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import lru_cache

@@ -4,6 +4,8 @@ Such a run has three kinds of root nodes: those that it executes, those whose re
 those that it *excludes*. The engine and the previews share these rules.
 """
 
+from __future__ import annotations
+
 from collections import defaultdict
 from collections.abc import Iterable, Set
 from typing import Any

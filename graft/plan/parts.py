@@ -4,6 +4,8 @@
 cannot tell it from the whole: they only look up its selected keys, or take its length.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 

@@ -13,6 +13,8 @@ Matching simulates an NFA (Thompson, "Regular expression search algorithm", 1968
 be simple and fast", 2007). Transitions are cached, so most characters cost one lookup.
 """
 
+from __future__ import annotations
+
 import re
 from functools import lru_cache
 from typing import Any, NoReturn

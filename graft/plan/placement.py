@@ -8,6 +8,8 @@ Affinity rules place a step relative to other steps of its run. `same_as` and `a
 the same or an enclosing block that finishes first.
 """
 
+from __future__ import annotations
+
 import re
 from collections.abc import Iterator
 from typing import Final

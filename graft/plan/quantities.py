@@ -6,6 +6,8 @@ century, which easily fits the timers' 64-bit milliseconds.
 Amounts are integers: thousandths of a CPU for `cpu`, bytes for `memory`, and plain counts for custom resources.
 """
 
+from __future__ import annotations
+
 import math
 import re
 from collections.abc import Iterable

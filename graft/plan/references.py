@@ -1,5 +1,7 @@
 """Reference checks for untrusted plans, which could contain dangling names or a group that opens itself."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 from graphlib import CycleError, TopologicalSorter
 

@@ -10,6 +10,8 @@ Excluding them when the run starts, as `--only` does, was rejected. That fixes a
 every new node and miss a target's new dependencies. Such a run could not wait for its concurrency key either.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterable, Mapping, Set
 from typing import Any, Final
 

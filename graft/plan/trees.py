@@ -1,5 +1,7 @@
 """Aliases for expressions and types, which plans represent as nested tuples."""
 
+from __future__ import annotations
+
 from typing import Any
 
 Tree = tuple[Any, ...]

@@ -12,6 +12,8 @@ tests/transport/test_loop.py covers each one:
 Python 3.16 removes policies. Only mDNS discovery needs trio-asyncio, for zeroconf.
 """
 
+from __future__ import annotations
+
 import asyncio
 import sys
 import warnings

@@ -1,5 +1,7 @@
 """Durable writes, preallocation and copy-on-write."""
 
+from __future__ import annotations
+
 import errno
 import os
 from typing import Final

@@ -1,5 +1,7 @@
 """inotify, with which Linux reports what any process does to the watched files. See inotify(7)."""
 
+from __future__ import annotations
+
 import ctypes
 import errno
 import os

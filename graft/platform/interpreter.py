@@ -1,5 +1,7 @@
 """The Python interpreter, which a web server may have embedded or patched."""
 
+from __future__ import annotations
+
 import os
 import select
 import sys

@@ -1,5 +1,7 @@
 """Access to a Kubernetes API server, shared by peer discovery and the Kubernetes executor."""
 
+from __future__ import annotations
+
 import json
 from collections.abc import Mapping
 from pathlib import Path

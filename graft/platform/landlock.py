@@ -4,6 +4,8 @@ The constants come from `linux/landlock.h`. A restriction cannot be lifted, and 
 open. Reading is never restricted here.
 """
 
+from __future__ import annotations
+
 import ctypes
 import os
 import stat

@@ -6,6 +6,8 @@ the launcher by one that forks them from a process that has done the imports.
 Helpers that import almost nothing, such as the process supervisor, have their own command lines.
 """
 
+from __future__ import annotations
+
 import subprocess
 from collections.abc import Sequence
 from typing import Any

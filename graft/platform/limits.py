@@ -1,5 +1,7 @@
 """The CPUs and memory available to this process."""
 
+from __future__ import annotations
+
 import os
 import signal
 import time

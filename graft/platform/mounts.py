@@ -1,5 +1,7 @@
 """Detection of local and network file systems."""
 
+from __future__ import annotations
+
 import ctypes
 import os
 from pathlib import Path

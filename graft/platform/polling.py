@@ -1,5 +1,7 @@
 """Waiting for descriptors in a process that gevent or eventlet may have patched."""
 
+from __future__ import annotations
+
 import select
 from collections.abc import Sequence
 

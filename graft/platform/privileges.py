@@ -5,6 +5,8 @@ itself: Python executes files from the user's home and virtual environment, whic
 code. `subprocess.Popen(user=…)` would pass ambient capabilities on.
 """
 
+from __future__ import annotations
+
 import os
 import sys
 from collections.abc import Sequence

@@ -9,6 +9,8 @@ group, such as Ctrl-C, therefore reaches the child directly, and must not be for
 because it then has the same signal pending.
 """
 
+from __future__ import annotations
+
 import ctypes
 import os
 import resource

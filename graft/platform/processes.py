@@ -1,5 +1,7 @@
 """Process inspection, through `/proc` on Linux and psutil elsewhere."""
 
+from __future__ import annotations
+
 import os
 import time
 

@@ -9,6 +9,8 @@ read through `/proc`, and why the descriptor is sent rather than fetched with `p
 allows those reads as long as the listening process is an ancestor of the caller.
 """
 
+from __future__ import annotations
+
 import ctypes
 import errno
 import fcntl

@@ -1,5 +1,7 @@
 """Unix socket addresses and peer credentials."""
 
+from __future__ import annotations
+
 import os
 import socket
 import struct

@@ -1,5 +1,7 @@
 """The system clock and entropy source, resource limits, and memory tuning."""
 
+from __future__ import annotations
+
 import ctypes
 import gc
 import os

@@ -5,6 +5,8 @@ debugger opens the device itself, so it needs no relay and works while an event 
 makes debuggers take turns, and tells the progress display to pause.
 """
 
+from __future__ import annotations
+
 import fcntl
 import os
 import selectors

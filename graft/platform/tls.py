@@ -1,5 +1,7 @@
 """TLS contexts for the services that Graft calls, with the same verification on every Python version."""
 
+from __future__ import annotations
+
 import ssl
 
 from graft.platform.pem import PemSource, pem_file, pem_source

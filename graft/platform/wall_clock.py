@@ -1,5 +1,7 @@
 """Wall-clock time for display."""
 
+from __future__ import annotations
+
 import time
 
 SWITCH_SECONDS = 0.001

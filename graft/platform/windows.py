@@ -4,6 +4,8 @@ Flows can be defined there, and a few commands work. So nothing is refused in ad
 that Graft's first use of a POSIX facility raises.
 """
 
+from __future__ import annotations
+
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,5 +1,7 @@
 """The links between an app, its flows and its tasks, for the packages that do not import the language."""
 
+from __future__ import annotations
+
 from typing import Any
 
 from graft_dsl.python.app_tasks import as_flow

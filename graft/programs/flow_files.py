@@ -1,5 +1,7 @@
 """Finding the flow file that a user has named, with suggestions if it is missing."""
 
+from __future__ import annotations
+
 from pathlib import Path
 
 from graft.errors import UsageError

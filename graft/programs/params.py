@@ -4,6 +4,8 @@ A param is JSON unless that would change it. An instance is stored like a result
 keeps its class and is not validated again. Such a value is uploaded, because a tag in a request itself is only data.
 """
 
+from __future__ import annotations
+
 import sys
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress

@@ -1,5 +1,7 @@
 """The start-up of an app's process, which `graft worker` and simulations share: Django's set-up, and the lifespan."""
 
+from __future__ import annotations
+
 import gc
 import importlib.util
 import inspect

@@ -3,6 +3,8 @@
 No plan and no run has them, since a default may be an API key (`graft.usercode.task_params`). A start has digests.
 """
 
+from __future__ import annotations
+
 from contextlib import suppress
 
 import msgspec

@@ -4,6 +4,8 @@ As for a call in an async flow, the task is declared without arguments as the on
 mean the same everywhere. The params and the arguments are added to the compiled plan.
 """
 
+from __future__ import annotations
+
 import inspect
 import typing
 from collections.abc import Callable

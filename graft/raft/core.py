@@ -4,6 +4,8 @@ Implements Ongaro and Ousterhout, *In Search of an Understandable Consensus Algo
 Ongaro's thesis, *Consensus: Bridging Theory and Practice* (2014).
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Sequence
 from typing import Any
 

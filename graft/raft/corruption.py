@@ -1,5 +1,7 @@
 """The limits that corrupt log entries place on applying, acknowledging and leading. See `repair`."""
 
+from __future__ import annotations
+
 from graft.raft.state import RaftState
 
 

@@ -10,6 +10,8 @@ The driver must preserve these ordering guarantees:
 * `ApplyEntries` may run immediately, but the resulting state must not be synced before any earlier `Persist`.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterable
 
 from graft.raft.messages import Message

@@ -5,6 +5,8 @@ A member that recently heard from a leader promises not to vote, so removed memb
 leadership transfer, in which the leader gives up its lease.
 """
 
+from __future__ import annotations
+
 from graft.raft import corruption, quorum, repair, rounds, timing, transfer
 from graft.raft.membership import configurations
 from graft.raft.messages import RequestVote, StaleTerm, TimeoutNow, VoteReply

@@ -3,6 +3,8 @@
 The driver assigns `request` numbers, which are unique within a process and are echoed in the responding effect.
 """
 
+from __future__ import annotations
+
 from graft.raft.messages import Message
 from graft.raft.records import Configuration, Entry, RaftRecord
 

@@ -1,5 +1,7 @@
 """The leader's heartbeat timer and its handling of follower replies."""
 
+from __future__ import annotations
+
 from graft.raft import rounds, transfer
 from graft.raft.effects import DropSnapshot
 from graft.raft.events import ChunkRead

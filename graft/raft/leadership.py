@@ -1,5 +1,7 @@
 """Leader-only state."""
 
+from __future__ import annotations
+
 from collections import deque
 
 from graft.raft.pending import ReadRound, RemovedMember, Replacement, Transfer

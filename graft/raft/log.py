@@ -12,6 +12,8 @@ Writes are acknowledged by ticket. A truncation *clips* pending writes, so that 
 Comparing terms instead, as etcd does, fails if the same entry is written, truncated and written again.
 """
 
+from __future__ import annotations
+
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Sequence

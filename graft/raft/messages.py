@@ -7,6 +7,8 @@ Never reuse a tag. Add fields only at the end and with a default, also in nested
 fields, and newer ones fill in missing ones.
 """
 
+from __future__ import annotations
+
 from graft.raft.records import Entry, Number, RaftRecord, SnapshotMeta
 
 

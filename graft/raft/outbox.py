@@ -5,6 +5,8 @@ waits, because it claims a term and a last entry: a candidate that lost both in 
 with a shorter log, and win with votes granted to the longer one.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from typing import Any
 

@@ -1,5 +1,7 @@
 """Records of in-progress operations that wait for a reply, a quorum or a deadline."""
 
+from __future__ import annotations
+
 import msgspec
 
 from graft.raft.events import MembershipChange

@@ -3,6 +3,8 @@
 `Voters` is a pair `(incoming, outgoing)` of member ids; `outgoing` is empty unless the configuration is joint.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Collection, Mapping
 
 Voters = tuple[tuple[str, ...], tuple[str, ...]]

@@ -4,6 +4,8 @@ The leader serves reads once a heartbeat round is confirmed (see `rounds`). A fo
 batch, and serves the batch once it has applied that index.
 """
 
+from __future__ import annotations
+
 from graft.raft import rounds
 from graft.raft.effects import AnswerRead, RefuseRead
 from graft.raft.events import ReadRequested

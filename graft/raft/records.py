@@ -4,6 +4,8 @@ These are msgspec structs because attrs classes take ten times as long to define
 construct, and the core creates several records per event.
 """
 
+from __future__ import annotations
+
 from enum import IntEnum
 from types import SimpleNamespace
 from typing import Annotated, Any, Literal, dataclass_transform

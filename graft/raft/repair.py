@@ -13,6 +13,8 @@ entry (Log Matching, section 5.3) and terms are stored separately, so any member
   committed and is truncated. Until then the member waits, rather than risk losing acknowledged data.
 """
 
+from __future__ import annotations
+
 from graft.raft import corruption, quorum, transfer
 from graft.raft.events import CorruptionFound
 from graft.raft.membership import configurations, versions

@@ -1,5 +1,7 @@
 """The responding side of `repair`."""
 
+from __future__ import annotations
+
 from graft.raft.messages import RepairReply, RepairRequest
 from graft.raft.records import Entry
 from graft.raft.replication import snapshots

@@ -9,6 +9,8 @@ r"""Server roles and their transitions (figure 4 of the paper, extended with pre
 A transition that is not in the table is a bug, and raises KeyError.
 """
 
+from __future__ import annotations
+
 from graft.raft import rounds, timing, transfer
 from graft.raft.effects import AnswerRequest
 from graft.raft.leadership import Leadership

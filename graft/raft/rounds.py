@@ -9,6 +9,8 @@ This one mechanism serves three purposes:
 * Check-quorum (thesis 6.2): a leader steps down after an election timeout without a confirmed round.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable
 
 from graft.raft import quorum

@@ -4,6 +4,8 @@ The other modules are functions over this record, grouped by concern. That avoid
 one class per role, which would have to copy shared state on every transition.
 """
 
+from __future__ import annotations
+
 from collections import deque
 from collections.abc import Callable
 from typing import Concatenate

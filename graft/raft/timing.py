@@ -1,5 +1,7 @@
 """Randomized election timeouts (section 5.2) and the promise not to vote while a leader is active (thesis 4.2.3)."""
 
+from __future__ import annotations
+
 from graft.raft.state import RaftState
 
 

@@ -4,6 +4,8 @@ A transfer ends when the target leads, or after one election timeout. Sending `T
 of the term, because it may arrive late and voters in that election do not wait for the lease.
 """
 
+from __future__ import annotations
+
 from graft.raft.effects import AnswerRequest
 from graft.raft.events import TransferRequested
 from graft.raft.messages import TimeoutNow

@@ -1,5 +1,7 @@
 """Precomputed lookups for a configuration."""
 
+from __future__ import annotations
+
 from graft.raft.records import Configuration, Role
 
 

@@ -5,6 +5,8 @@ Nothing announces that, so the engine polls. The poll also reveals that the owne
 which makes this engine take over.
 """
 
+from __future__ import annotations
+
 from collections.abc import Awaitable, Callable, Collection
 from typing import Final, NoReturn
 

@@ -8,6 +8,8 @@ outside their module, which leaves out lazy state, timestamps and files that wer
 refuses a run is an observation: another process imports the task's module, and finds another value.
 """
 
+from __future__ import annotations
+
 import ast
 import dis
 import enum

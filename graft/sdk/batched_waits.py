@@ -7,6 +7,8 @@ This only spares short runs their requests. A wait ends without an outcome if it
 The caller then uses the methods for single runs, which report any error.
 """
 
+from __future__ import annotations
+
 import copy
 import math
 from collections import deque

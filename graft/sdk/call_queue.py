@@ -1,5 +1,7 @@
 """The queue through which the caller's threads pass calls to a client thread."""
 
+from __future__ import annotations
+
 import copy
 import threading
 from collections.abc import Callable

@@ -1,5 +1,7 @@
 """The event loop of a client thread, which serves the caller's calls over one connection."""
 
+from __future__ import annotations
+
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path

@@ -7,6 +7,8 @@ We rejected sending calls over the stream of an app's worker. A process that has
 member would need a second place for authorization, auditing and rate limits.
 """
 
+from __future__ import annotations
+
 import atexit
 import os
 import sys

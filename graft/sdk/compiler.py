@@ -4,6 +4,8 @@ It reads the target from standard input, and writes a `LoadedFlow` or an error t
 it read. The caller reuses the result until one of them changes.
 """
 
+from __future__ import annotations
+
 import os
 import sys
 import tempfile

@@ -4,6 +4,8 @@ Its methods are coroutines, which never suspend with a synchronous driver. No dr
 has passed one of its connections.
 """
 
+from __future__ import annotations
+
 import importlib
 import inspect
 import re

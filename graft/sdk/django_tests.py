@@ -1,5 +1,7 @@
 """The refusal of a Django test's start of a flow whose tasks would run elsewhere, on the real database."""
 
+from __future__ import annotations
+
 import sys
 
 from graft.errors import UsageError

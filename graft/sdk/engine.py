@@ -1,5 +1,7 @@
 """The engine process of a caller. Its standard input is the control socket (see `processes`)."""
 
+from __future__ import annotations
+
 import math
 import os
 import pickle

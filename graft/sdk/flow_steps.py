@@ -8,6 +8,8 @@ Frameworks must still recognize the wrapper as a coroutine function, so it is a 
 the function.
 """
 
+from __future__ import annotations
+
 import functools
 from collections.abc import Callable
 from types import FunctionType

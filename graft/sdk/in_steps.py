@@ -8,6 +8,8 @@ A step has no credentials for its own store, and paths and addresses have many s
 asked whether it has the step's run.
 """
 
+from __future__ import annotations
+
 import os
 
 from attrs import evolve

@@ -1,5 +1,7 @@
 """The terms of a caller's `connect_timeout` and `timeout`, which sessions and direct starts both enforce."""
 
+from __future__ import annotations
+
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,5 +1,7 @@
 """Preparing the params of the library's starts. `graft.programs.params` decides their stored form."""
 
+from __future__ import annotations
+
 from collections.abc import Mapping
 from typing import Any
 

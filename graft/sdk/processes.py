@@ -9,6 +9,8 @@ store for each test, so there is no list of state to reset. Rejected: an engine 
 mocks of time would reach Raft and the timers.
 """
 
+from __future__ import annotations
+
 import atexit
 import itertools
 import os

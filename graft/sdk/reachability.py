@@ -7,6 +7,8 @@ outlives them, which lets the client fail over from a silent member even if ever
 A caller's `timeout` uses the same probe, so that `result(timeout=0)` can still fetch a result from a healthy server.
 """
 
+from __future__ import annotations
+
 import math
 from collections.abc import Awaitable, Callable, Sequence
 from typing import NoReturn

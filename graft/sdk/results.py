@@ -1,5 +1,7 @@
 """Restoring a run's exception, and the classes of its result, in the caller's process."""
 
+from __future__ import annotations
+
 import importlib
 import sys
 import zlib

@@ -1,5 +1,7 @@
 """The starts and signals of a task during a simulation, which stay in it. Import this only while one is running."""
 
+from __future__ import annotations
+
 import secrets
 from collections.abc import Callable, Mapping
 from contextlib import closing

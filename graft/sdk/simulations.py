@@ -7,6 +7,8 @@ and stays within reach.
 The simulator is imported only while it is running.
 """
 
+from __future__ import annotations
+
 from typing import Final, NoReturn
 
 from graft.errors import UsageError

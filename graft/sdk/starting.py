@@ -3,6 +3,8 @@
 Without either, an engine process has to provide the service, and gets the starts in a call.
 """
 
+from __future__ import annotations
+
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
 from functools import partial

@@ -1,5 +1,7 @@
 """The space for the payloads of one call's params or result, between their conversion and their transfer."""
 
+from __future__ import annotations
+
 import os
 import secrets
 import shutil

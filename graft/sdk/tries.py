@@ -1,5 +1,7 @@
 """Tracking of the starts that may have created a run without a definite reply."""
 
+from __future__ import annotations
+
 from collections.abc import Iterable
 
 from attrs import Factory, define

@@ -4,6 +4,8 @@ The library is written once, as coroutines that take a `Waiter`. With `BLOCKING`
 them without an event loop, even in a thread that already has one (as in Jupyter).
 """
 
+from __future__ import annotations
+
 import math
 import os
 import queue

@@ -1,5 +1,7 @@
 """Start-up validation of a member's own certificate, to fail before its peers would reject it."""
 
+from __future__ import annotations
+
 import ssl
 from collections.abc import Mapping
 from typing import Any, Final

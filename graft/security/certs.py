@@ -5,6 +5,8 @@ subjectAltName, `clientAuth` for everyone and `serverAuth` only for members. Mem
 IP addresses, for generic clients such as curl and health probes.
 """
 
+from __future__ import annotations
+
 import datetime
 import os
 import re

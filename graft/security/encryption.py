@@ -7,6 +7,8 @@ The key is derived from `security.secrets_key`, which all members share, or from
 which a standalone engine creates on first use.
 """
 
+from __future__ import annotations
+
 import base64
 import hashlib
 import os

@@ -5,6 +5,8 @@ while `operator` and `member` apply to the cluster and all of its namespaces. Re
 grants that name one, so such a grant never gives more access on an older member.
 """
 
+from __future__ import annotations
+
 from collections.abc import Collection
 from functools import lru_cache
 from typing import Final

@@ -1,5 +1,7 @@
 """TLS for browsers and HTTP clients, which authenticate with a token or a session instead of a certificate."""
 
+from __future__ import annotations
+
 import ssl
 from pathlib import Path
 

@@ -4,6 +4,8 @@ A certificate grants several roles by listing several URIs with the same cluster
 ignored. ROLE may name a namespace, as in `author@team` (see `graft.security.grants`).
 """
 
+from __future__ import annotations
+
 import re
 import ssl
 from collections.abc import Mapping

@@ -5,6 +5,8 @@ pass the check of the member's start. Each file is accepted separately: a bad li
 certificate, nor a bad certificate a revocation. That needs the previous contents, which are kept in memory.
 """
 
+from __future__ import annotations
+
 import logging
 import os
 import time

@@ -1,5 +1,7 @@
 """The roles that a certificate can grant. Each method in graft.proto declares which roles may call it."""
 
+from __future__ import annotations
+
 from typing import Literal, get_args
 
 Role = Literal["member", "operator", "author", "viewer"]

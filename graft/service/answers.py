@@ -1,5 +1,7 @@
 """Validation of approvals, rejections and signals."""
 
+from __future__ import annotations
+
 from collections.abc import Sequence
 from typing import Any
 

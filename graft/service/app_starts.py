@@ -7,6 +7,8 @@ the worker that binds them decides whether it can continue. A DAG keeps them onl
 Schedules, triggers and flows start the deployed plan in the first place.
 """
 
+from __future__ import annotations
+
 from collections.abc import Collection, Mapping
 from typing import Any, Protocol
 

@@ -3,6 +3,8 @@
 The name comes from the client certificate or the local user account. Clients cannot choose it.
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 from graft.errors import UsageError

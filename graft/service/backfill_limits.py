@@ -1,5 +1,7 @@
 """The parallelism at which a backfill's runs do not reject or cancel each other under their flow's `concurrency`."""
 
+from __future__ import annotations
+
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any

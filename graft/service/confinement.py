@@ -3,6 +3,8 @@
 Requests are qualified and responses are unqualified, so front ends work the same way in every namespace.
 """
 
+from __future__ import annotations
+
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from typing import Any, Final

@@ -1,5 +1,7 @@
 """Resuming schedules and triggers after a restore or a forced failover."""
 
+from __future__ import annotations
+
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from typing import Final

@@ -1,5 +1,7 @@
 """The service's checks of a start that use the engine's code but none of its state, for tests that have no engine."""
 
+from __future__ import annotations
+
 from collections.abc import Collection, Mapping
 from typing import Any
 

@@ -1,5 +1,7 @@
 """The checks before a run continues that an exception has parked (`graft.engine.operations.parking`)."""
 
+from __future__ import annotations
+
 from graft.engine.driver.state.paths import Paths
 from graft.engine.driver.state.values import Values
 from graft.engine.operations import parking

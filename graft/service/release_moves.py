@@ -5,6 +5,8 @@ does not apply. The engine also makes such moves by itself, so a move needs no m
 run has met a restricted approval.
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 from graft.engine.commands import UpgradeRun

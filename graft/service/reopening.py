@@ -3,6 +3,8 @@
 See `graft.engine.operations.joint_retries`.
 """
 
+from __future__ import annotations
+
 from collections import defaultdict
 from functools import partial
 

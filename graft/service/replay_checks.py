@@ -3,6 +3,8 @@
 The runs of an app are checked in the process of the command instead (`graft.apps.replay_check`).
 """
 
+from __future__ import annotations
+
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 

@@ -5,6 +5,8 @@ from an earlier generation, and is buffered or was received in the current one. 
 that a flow which gets the same message all the time has few warnings.
 """
 
+from __future__ import annotations
+
 from collections import Counter
 from collections.abc import Iterator
 from typing import Final

@@ -1,5 +1,7 @@
 """Validation of a user's resolution of an uncertain step."""
 
+from __future__ import annotations
+
 from typing import Final
 
 import msgspec

@@ -10,6 +10,8 @@ Only a worker knows the return type, and that of any release will do. Without on
 class is expected, so it is refused. Null is the exception, because no conversion would change it.
 """
 
+from __future__ import annotations
+
 from typing import Final, NamedTuple
 
 import msgspec

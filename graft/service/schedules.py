@@ -1,5 +1,7 @@
 """Operations on schedules. `graft.engine.driver.scheduler` fires them."""
 
+from __future__ import annotations
+
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 

@@ -5,6 +5,8 @@ While a backlog is draining, starts therefore pass in rounds, and after each rou
 longer than the round took. A fixed rate was rejected because it would suit only one machine and one size of params.
 """
 
+from __future__ import annotations
+
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Final

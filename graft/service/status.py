@@ -1,5 +1,7 @@
 """The status report that all `Membership` implementations share, and warnings about a stalled event loop."""
 
+from __future__ import annotations
+
 import logging
 from typing import Final
 

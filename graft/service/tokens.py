@@ -1,5 +1,7 @@
 """Operations on API tokens and browser sessions."""
 
+from __future__ import annotations
+
 import re
 from collections.abc import Callable, Collection, Sequence
 from typing import Final

@@ -10,6 +10,8 @@ The approvals of an async flow are in its code, where no comparison finds them. 
 only if they may answer every restricted approval that the run has met so far.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterable, Iterator, Sequence
 from graphlib import TopologicalSorter
 from typing import Any, Final

@@ -5,6 +5,8 @@ keys. Step durations and the outcomes of conditions, maps and loops come from th
 Raft cluster are needed.
 """
 
+from __future__ import annotations
+
 from collections import Counter, deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial

@@ -1,5 +1,7 @@
 """The lookup of the exception class that an injected error names."""
 
+from __future__ import annotations
+
 import builtins
 from collections.abc import Iterable
 from typing import Any

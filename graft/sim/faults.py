@@ -4,6 +4,8 @@ Faults are data, drawn from the seed before a run starts, so they can be printed
 maps fault kinds to injector functions. Each fault has its own random seed, so removing one does not change the others.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable
 
 from attrs import frozen

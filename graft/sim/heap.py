@@ -4,6 +4,8 @@ Simultaneous events run in scheduling order, which makes runs deterministic. Eve
 must check whether it is stale.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from heapq import heappop, heappush
 from typing import Any

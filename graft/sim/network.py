@@ -7,6 +7,8 @@ Every message consumes the same number of random draws whatever the rates, so re
 stream.
 """
 
+from __future__ import annotations
+
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any

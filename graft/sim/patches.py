@@ -1,5 +1,7 @@
 """Temporary patching of module and class attributes."""
 
+from __future__ import annotations
+
 from collections.abc import Generator, Iterable
 from contextlib import contextmanager
 from typing import Any

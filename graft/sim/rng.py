@@ -7,6 +7,8 @@ Each component derives its own stream from the master seed and its name, so an e
 others.
 """
 
+from __future__ import annotations
+
 from collections.abc import MutableSequence, Sequence
 from hashlib import blake2b
 

@@ -5,6 +5,8 @@ Faults are removed by delta debugging (Zeller & Hildebrandt, *Simplifying and is
 definition of "the same failure" and any further simplifications of its cases.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterable
 
 

@@ -4,6 +4,8 @@ After EIO or with a full disk, nothing is written. After an fsync error, the bat
 second sync falsely succeeds (Rebello et al., *Can applications recover from fsync failures?*, ATC 2020).
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from functools import partial
 

@@ -1,5 +1,7 @@
 """Selection of a flow simulation tier by name."""
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from typing import Final
 

@@ -4,6 +4,8 @@ Records are flat tuples of integers, strings and None, so their repr is the same
 blocks to bound memory.
 """
 
+from __future__ import annotations
+
 from hashlib import blake2b
 
 Record = tuple[int | str | None, ...]

@@ -1,5 +1,7 @@
 """The standalone integrity check: `python -m graft.storage DIRECTORY`."""
 
+from __future__ import annotations
+
 import sys
 
 from graft.storage.check import main

@@ -1,5 +1,7 @@
 """Validation and bookkeeping of write batches, shared by all store implementations."""
 
+from __future__ import annotations
+
 import msgspec
 
 from graft.errors import StoreFull

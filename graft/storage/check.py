@@ -7,6 +7,8 @@ by a low-priority child process while the store is in use; if it finds corruptio
 No shutdown counts as clean until a walk has completed. See decision 2.
 """
 
+from __future__ import annotations
+
 import os
 import subprocess
 import sys

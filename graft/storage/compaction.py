@@ -5,6 +5,8 @@ transaction numbers. They are patched to continue from the original's, because t
 LMDB's shared reader table all refer to the last one.
 """
 
+from __future__ import annotations
+
 import os
 import shutil
 from pathlib import Path

@@ -12,6 +12,8 @@
 by `migration.py`.
 """
 
+from __future__ import annotations
+
 import os
 import shutil
 import stat

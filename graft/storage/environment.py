@@ -4,6 +4,8 @@ Every open runs a cheap consistency check of the raw meta pages, the tables and 
 same transaction as the meta page. `check.py` has the full check.
 """
 
+from __future__ import annotations
+
 import logging
 import os
 import resource

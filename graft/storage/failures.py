@@ -5,6 +5,8 @@ decides: if it finds no space the store continues, and otherwise it stops. Eithe
 unreachable.
 """
 
+from __future__ import annotations
+
 import errno
 import os
 import resource

@@ -3,6 +3,8 @@
 All calls block and may raise OSError.
 """
 
+from __future__ import annotations
+
 import os
 from pathlib import Path
 from typing import Protocol

@@ -1,5 +1,7 @@
 """In-memory snapshot storage that passes the same contract suite as `SnapshotDirectory`."""
 
+from __future__ import annotations
+
 from collections.abc import Callable, Generator
 from hashlib import sha256
 

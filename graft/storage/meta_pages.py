@@ -5,6 +5,8 @@ parity, and a mismatched root is caught by `records.Head`. The layouts are `MDB_
 liblmdb 0.9 (data version 1, 64-bit, native byte order).
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from struct import Struct
 

@@ -1,5 +1,7 @@
 """The location of the Unix socket on which the owner of a data directory listens."""
 
+from __future__ import annotations
+
 from contextlib import AbstractContextManager
 from pathlib import Path
 

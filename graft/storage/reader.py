@@ -4,6 +4,8 @@ LMDB readers see the last commit and never block the writer. The writer periodic
 The log is read as of the last call to `bounds`.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from pathlib import Path

@@ -5,6 +5,8 @@ misplaced values are detected. It catches all burst errors of up to 32 bits, but
 large values, but zlib is in the standard library and takes 0.1 µs for a small record.
 """
 
+from __future__ import annotations
+
 from struct import Struct, error
 from zlib import crc32
 

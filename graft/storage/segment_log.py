@@ -20,6 +20,8 @@ Corruption of the very last frame, before any later write, cannot be distinguish
 explains why segments are not recycled and why each batch ends with `fdatasync`.
 """
 
+from __future__ import annotations
+
 import os
 from collections.abc import Callable, Sequence
 from itertools import zip_longest

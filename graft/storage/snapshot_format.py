@@ -8,6 +8,8 @@ Integers are big-endian. Tables are identified by name, so later versions can ad
 memory at a time. The file's SHA-256 is stored separately, in hexadecimal.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterable, Iterator
 from struct import Struct
 from zlib import crc32

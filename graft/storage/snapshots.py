@@ -9,6 +9,8 @@ Exports are not reused after a restart; only the newest `retain` are left, for o
 after a restart. In an encrypted data directory, neither survives one (`SnapshotCipher`).
 """
 
+from __future__ import annotations
+
 import os
 from array import array
 from collections.abc import Callable, Generator

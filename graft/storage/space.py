@@ -7,6 +7,8 @@
 The quota limits new work only. `graft.storage.batches.Quota` sets the store's hard limits.
 """
 
+from __future__ import annotations
+
 import os
 from enum import IntEnum
 from pathlib import Path

@@ -11,6 +11,8 @@ every reference with `pread` and verifies:
 The tests compare it with py-lmdb's `lmdb.verify`; decision 14 explains why that does not replace it.
 """
 
+from __future__ import annotations
+
 import sys
 from collections.abc import Callable, Iterator
 from itertools import pairwise

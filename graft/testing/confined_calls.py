@@ -8,6 +8,8 @@ The two processes take turns on one connection. The subprocess sends a `_Callbac
 sends a `_Returned` or a `_Raised`. It leads a session, so only the test process receives Ctrl-C, and then stops it.
 """
 
+from __future__ import annotations
+
 import os
 import pickle
 import signal

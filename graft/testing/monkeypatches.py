@@ -8,6 +8,8 @@ two sources. `unittest.mock` and pytest's `monkeypatch` record what they have to
 record, but shows if a function or class of the project differs between the two processes.
 """
 
+from __future__ import annotations
+
 import gc
 import os
 import sys

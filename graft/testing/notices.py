@@ -4,6 +4,8 @@ They are not warnings, which would fail a suite that runs with `-W error`. The p
 summary. It imports this module wherever Graft is installed, so this module imports nothing else of Graft.
 """
 
+from __future__ import annotations
+
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager

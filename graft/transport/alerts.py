@@ -4,6 +4,8 @@ In TLS 1.3 the server verifies the client's certificate last, so the client sees
 has finished. Reasons that have no alert, such as a certificate for another cluster, are sent as GOAWAY debug data.
 """
 
+from __future__ import annotations
+
 import ssl
 from typing import Final
 

@@ -4,6 +4,8 @@ It is for callers that cannot afford to import h2 and grpclib, or to pass each s
 streams, asks for no compression, and leaves it to its user to time out.
 """
 
+from __future__ import annotations
+
 import struct
 from collections import deque
 from typing import Final

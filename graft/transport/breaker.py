@@ -9,6 +9,8 @@ Time and randomness are arguments. Half of each backoff is jitter, so that membe
 reconnect at once.
 """
 
+from __future__ import annotations
+
 from typing import Literal
 
 from attrs import define

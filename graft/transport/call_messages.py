@@ -1,5 +1,7 @@
 """The framed messages of a call on a grpclib connection, where a bad one becomes a gRPC status."""
 
+from __future__ import annotations
+
 from typing import Any
 
 from google.protobuf.message import DecodeError

@@ -5,6 +5,8 @@ objects that grpclib's HTTP/2 layer notifies, and takes the same shortcuts past 
 acknowledges data only as it is read, so a slow reader applies backpressure to the sender.
 """
 
+from __future__ import annotations
+
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping

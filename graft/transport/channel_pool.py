@@ -1,5 +1,7 @@
 """Connections to other members, shared by the calls that a member makes to them and closed once idle."""
 
+from __future__ import annotations
+
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Final

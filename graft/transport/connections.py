@@ -1,5 +1,7 @@
 """The parts of a connection that need no event loop: addresses, TLS, and the errors of an attempt to connect."""
 
+from __future__ import annotations
+
 import os
 import socket
 import ssl

@@ -13,6 +13,8 @@ There is no length or status: the receiver detects missing, truncated and corrup
 Each side works in a thread to keep the event loop free for Raft, and waits through Trio to stay cancellable.
 """
 
+from __future__ import annotations
+
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, suppress

@@ -1,5 +1,7 @@
 """gRPC message framing: a compression flag, a four-byte length and the payload."""
 
+from __future__ import annotations
+
 import struct
 import zlib
 

@@ -4,6 +4,8 @@ Review this module when upgrading either of them. tests/transport/test_grpclib_a
 still exist and that no other module uses any.
 """
 
+from __future__ import annotations
+
 from h2.connection import H2Connection
 from h2.errors import ErrorCodes
 from h2.events import Event, RequestReceived, StreamReset

@@ -4,6 +4,8 @@ After a method's first call, its headers are usually just references to the conn
 Such a block leaves the table as it is, so it means the same until a block of another kind passes.
 """
 
+from __future__ import annotations
+
 import re
 from collections.abc import Iterable
 from typing import Any, Final

@@ -1,5 +1,7 @@
 """The headers with which a client starts a call."""
 
+from __future__ import annotations
+
 from contextvars import ContextVar
 from typing import Final
 

@@ -1,5 +1,7 @@
 """The grpc.health.v1 service, for Kubernetes and load balancers. An empty service name means the whole server."""
 
+from __future__ import annotations
+
 from collections.abc import AsyncGenerator, Callable, Iterable
 from typing import Any
 

@@ -5,6 +5,8 @@ events that grpclib does not know. After a graceful GOAWAY, which a proxy sends 
 finish. A malformed or surplus stream is reset, and counts as a control frame.
 """
 
+from __future__ import annotations
+
 import logging
 import ssl
 from collections import deque

@@ -1,5 +1,7 @@
 """Resource limits and timeouts of the transport."""
 
+from __future__ import annotations
+
 from attrs import frozen
 
 from graft.transport.rate_limits import RatePolicy

@@ -4,6 +4,8 @@ The new cluster lists the superseded ones in its responses, the client repeats t
 reject those requests. They do not fence themselves, since any reader could then stop a cluster.
 """
 
+from __future__ import annotations
+
 from attrs import frozen
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError

@@ -3,6 +3,8 @@
 The server, the client and docs/reference/roles.md all use this table. Methods that are not listed cannot be called.
 """
 
+from __future__ import annotations
+
 from typing import Any, Final
 
 from attrs import frozen

@@ -4,6 +4,8 @@ An older server would ignore the metadata and act on the default namespace. Graf
 to the method's name, which such a server rejects as unknown. Other clients may omit it.
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 from graft.namespaces import DEFAULT_NAMESPACE

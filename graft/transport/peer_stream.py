@@ -5,6 +5,8 @@ grpclib's streams take several loop iterations per message, which would dominate
 synchronously as the socket is read. Clients also use it to send many small messages.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any

@@ -14,6 +14,8 @@ Messages are msgpack arrays, `[tag, field, ...]`. The records in `graft.raft.mes
 tests/transport/test_wire.py pins their bytes.
 """
 
+from __future__ import annotations
+
 import logging
 import math
 import ssl

@@ -3,6 +3,8 @@
 The limiter is a token bucket, stored as the time at which it will be full again (the generic cell rate algorithm).
 """
 
+from __future__ import annotations
+
 import math
 from collections.abc import Mapping
 from typing import Final

@@ -3,6 +3,8 @@
 It describes only what Graft serves. Protobuf's default pool would also reveal the messages of the program around it.
 """
 
+from __future__ import annotations
+
 from collections.abc import AsyncGenerator, AsyncIterable, Sequence
 from functools import cache
 from typing import Any, Final

@@ -7,6 +7,8 @@ An older server would ignore the metadata and respond with its own data. As with
 to the method's name, which such a server rejects as unknown.
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 from graft.transport.headers import PACKAGE, Headers

@@ -1,5 +1,7 @@
 """The errors that a client derives from the headers and the trailers of a response."""
 
+from __future__ import annotations
+
 from base64 import b64decode
 from collections.abc import Mapping
 from contextlib import suppress

@@ -1,5 +1,7 @@
 """Awaitable requests between members."""
 
+from __future__ import annotations
+
 import trio
 
 from graft.transport.rpc_endpoint import RpcEndpoint, RpcReply

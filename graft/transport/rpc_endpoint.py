@@ -7,6 +7,8 @@ retry, so every request must be idempotent. `incarnation` is a random id of the 
 meant for its predecessor.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from typing import Protocol
 

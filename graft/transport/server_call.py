@@ -1,5 +1,7 @@
 """The server's end of a gRPC call: its requests, replies and status."""
 
+from __future__ import annotations
+
 import math
 from collections.abc import Callable, Mapping
 from contextlib import suppress

@@ -1,5 +1,7 @@
 """The gRPC status and message with which a server reports an error to generic clients."""
 
+from __future__ import annotations
+
 import re
 from urllib.parse import unquote
 

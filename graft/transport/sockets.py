@@ -5,6 +5,8 @@ rejected and cannot swap certificates between connections. Here a single Trio ta
 kernel unless its buffer is full.
 """
 
+from __future__ import annotations
+
 import asyncio
 import errno
 import math

@@ -5,6 +5,8 @@ also imports `grpcio-health-checking` or `grpcio-reflection` would then fail wit
 stable protocols are declared here instead. A test compares them with grpcio's.
 """
 
+from __future__ import annotations
+
 from typing import Any, Final
 
 from google.protobuf.descriptor_pb2 import FieldDescriptorProto, FileDescriptorProto

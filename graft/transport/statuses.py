@@ -4,6 +4,8 @@ The `graft-error-bin` trailer is a msgpack map of `type` (a class in graft.error
 class-specific fields, such as the `code` of a UsageError. Unknown types are decoded as GraftError.
 """
 
+from __future__ import annotations
+
 from collections.abc import Mapping
 
 import msgspec

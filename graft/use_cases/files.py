@@ -1,5 +1,7 @@
 """Reading and writing files named by the user. Failures are raised as UsageError."""
 
+from __future__ import annotations
+
 import contextlib
 import os
 import secrets

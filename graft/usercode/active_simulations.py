@@ -4,6 +4,8 @@ The simulator fills these lists, so a process that runs no simulation does not h
 They are not context variables, because the threads that a task starts would not inherit one.
 """
 
+from __future__ import annotations
+
 from typing import Any, Final
 
 simulations: Final[list[Any]] = []

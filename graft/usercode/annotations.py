@@ -5,6 +5,8 @@ record. Unsupported annotations become `"any"` and are checked at run time. A fi
 argument, but always present in a result.
 """
 
+from __future__ import annotations
+
 import collections.abc
 import dataclasses
 import datetime

@@ -4,6 +4,8 @@ A start behaves differently inside a step, so every caller checks for one. Only 
 `graft.worker.python.current_step`), and a process that runs no steps does not have to import the worker to find none.
 """
 
+from __future__ import annotations
+
 import threading
 from collections.abc import Callable
 from contextvars import ContextVar

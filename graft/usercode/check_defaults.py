@@ -5,6 +5,8 @@ stored, because one may be a client or an API key. The check's node says which t
 cannot set on a check, and which the workers of earlier releases ignore.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 

@@ -6,6 +6,8 @@ libraries are not safe to use after a fork, so the child is a new interpreter.
 So is the child for a flow with its own environment, which may have another version of Python.
 """
 
+from __future__ import annotations
+
 import contextlib
 import os
 import pickle

@@ -5,6 +5,8 @@ declares a check. A worker calls that before the task and its `around_step` func
 `graft check --live` calls it too. An exception from the task itself remains an ordinary failure.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 

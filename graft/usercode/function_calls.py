@@ -1,5 +1,7 @@
 """The call of a step's function, as its `Context` shows it to `around_step`."""
 
+from __future__ import annotations
+
 from collections.abc import Callable, Mapping
 from functools import cached_property
 from typing import Any, Final, NamedTuple

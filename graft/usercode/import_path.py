@@ -1,5 +1,7 @@
 """The directories of a bundle that were on the sender's import path. A run imports from its own copies of them."""
 
+from __future__ import annotations
+
 import os
 from typing import Final
 

@@ -8,6 +8,8 @@ before an import. Functions resolved earlier keep their globals and continue to 
 may find another flow's module.
 """
 
+from __future__ import annotations
+
 import contextlib
 import functools
 import importlib

@@ -4,6 +4,8 @@ A schedule outlives releases, so it stores no class names: each run builds its i
 value is therefore accepted only if that gives the same value.
 """
 
+from __future__ import annotations
+
 import inspect
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress

@@ -4,6 +4,8 @@ A process may run flows for months. A user who edits a module and then starts or
 Functions that are already running keep the old one.
 """
 
+from __future__ import annotations
+
 import linecache
 import os
 import sys

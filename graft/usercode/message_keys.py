@@ -4,6 +4,8 @@ It follows the annotation, the JSON and the converted value together. The value 
 and which fields of a pydantic model were set, whether by name, by alias or by a validator.
 """
 
+from __future__ import annotations
+
 import typing
 from collections.abc import Iterator
 from typing import Any

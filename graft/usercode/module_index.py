@@ -6,6 +6,8 @@ them takes milliseconds, so the index remembers the ones that cannot be the proj
 Rejected: caching the project's modules. That would keep unloaded ones alive, and miss a change to their locations.
 """
 
+from __future__ import annotations
+
 import sys
 from collections.abc import Callable
 from types import ModuleType

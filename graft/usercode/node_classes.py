@@ -5,6 +5,8 @@ Each attempt instantiates the class, calls `can_start` if it exists, and then ca
 class, its fields are the node's parameters.
 """
 
+from __future__ import annotations
+
 import functools
 import inspect
 from collections.abc import Mapping

@@ -7,6 +7,8 @@ Locking a file when the task opens it was rejected: that misses subprocesses and
 wait, and can deadlock.
 """
 
+from __future__ import annotations
+
 import ast
 import builtins
 import datetime

@@ -13,6 +13,8 @@ A pinned module keeps its `__file__`, so it finds the data files next to it. Tha
 directory. A process has one module of each name, so it serves one version (`graft.dispatch.python_environments`).
 """
 
+from __future__ import annotations
+
 import linecache
 import os
 import sys

@@ -1,5 +1,7 @@
 """Recovery of the exception that user code has raised from the wrappers that Python and Trio put around it."""
 
+from __future__ import annotations
+
 from graft.utilities.exception_groups import unwrap_group
 
 

@@ -3,6 +3,8 @@
 A flow refers to them by name, as in `python = "planner"`.
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 import msgspec

@@ -1,5 +1,7 @@
 """Conversion of a run's replies and published state to the type that a caller has named in `returns`."""
 
+from __future__ import annotations
+
 from typing import Any
 
 from graft.usercode.typed_arguments import convert_result

@@ -1,5 +1,7 @@
 """Signatures of Python targets and how they use their arguments, for compile-time checks in `graft_dsl`."""
 
+from __future__ import annotations
+
 import ast
 import functools
 import inspect

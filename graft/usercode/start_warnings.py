@@ -1,5 +1,7 @@
 """The warnings about starts that may drop or repeat work. Each is logged once per call site."""
 
+from __future__ import annotations
+
 import logging
 import sys
 from collections.abc import Iterator

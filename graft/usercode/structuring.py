@@ -5,6 +5,8 @@ keys of a TypedDict, and runs `__post_init__` on values that have been through i
 `Structurer` descends to those places, and leaves everything below and beside them to msgspec.
 """
 
+from __future__ import annotations
+
 import copy
 import dataclasses
 import functools

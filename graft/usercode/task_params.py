@@ -7,6 +7,8 @@ A worker converts plain JSON to the annotated type, since those starters have no
 tags every value that this could change (`graft.programs.params`), and a tagged value is only decoded.
 """
 
+from __future__ import annotations
+
 import functools
 import inspect
 import types

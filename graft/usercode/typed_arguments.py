@@ -5,6 +5,8 @@ JSON, so a `numpy.int64` suits `int`, and a model suits `dict` or another class 
 type hint narrows the annotation to the class of the returned value.
 """
 
+from __future__ import annotations
+
 import sys
 import typing
 from collections.abc import Iterator

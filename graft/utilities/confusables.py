@@ -1,5 +1,7 @@
 """Characters that look like syntax but are not, as word processors and web pages insert them."""
 
+from __future__ import annotations
+
 import json
 import re
 from typing import Any

@@ -1,5 +1,7 @@
 """Running of coroutines without an event loop, so that synchronous and async callers can share one implementation."""
 
+from __future__ import annotations
+
 from collections.abc import Awaitable
 
 

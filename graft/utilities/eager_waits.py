@@ -4,6 +4,8 @@ Trio's `send` and `receive` yield to the scheduler for every item. That costs mo
 prevents the consumer from batching its writes.
 """
 
+from __future__ import annotations
+
 from collections.abc import AsyncGenerator
 
 import trio

@@ -1,5 +1,7 @@
 """Unwrapping of the exception groups that nurseries raise."""
 
+from __future__ import annotations
+
 from typing import NoReturn, overload
 
 

@@ -4,6 +4,8 @@ A tracer applies it to stop a command before the access, so it imports nothing o
 of `graft.worker.processes.command_observer`.
 """
 
+from __future__ import annotations
+
 import os
 from collections.abc import Iterator, Mapping
 from typing import Final, Literal

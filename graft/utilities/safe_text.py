@@ -1,5 +1,7 @@
 """Escaping of untrusted text for terminals and line-oriented logs."""
 
+from __future__ import annotations
+
 import re
 
 UNSAFE = re.compile(

@@ -4,6 +4,8 @@
 steps. `most_similar` is for identifiers in files and code, where a whole word may be wrong or missing.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterable
 
 LETTERS_PER_TYPO = 3  # one typo is allowed per this many letters

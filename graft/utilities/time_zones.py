@@ -4,6 +4,8 @@
 the program that calls Graft, so it is left alone.
 """
 
+from __future__ import annotations
+
 import re
 import zoneinfo
 from contextlib import suppress

@@ -5,6 +5,8 @@ lack: the position of an error (before 2.1), and a limit on the parts of a key (
 the syntax that TOML 1.1 added (before 2.4), so an error there says how to upgrade.
 """
 
+from __future__ import annotations
+
 import re
 import sys
 from typing import Any, Final

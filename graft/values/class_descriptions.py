@@ -7,6 +7,8 @@ constants. It has no code. Pickling the class was rejected, because reading a re
 The members that a rebuilt class lacks are found by rebuilding it once where it is described, and comparing the two.
 """
 
+from __future__ import annotations
+
 import collections
 import dataclasses
 import inspect

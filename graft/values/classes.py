@@ -1,5 +1,7 @@
 """References to classes, in the form `module:QualifiedName`."""
 
+from __future__ import annotations
+
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress

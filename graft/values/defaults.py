@@ -4,6 +4,8 @@ A user's default factory is never called, since it may draw a random number or a
 as changed, unless the factory is a built-in container, or a record class whose fields all hold their defaults.
 """
 
+from __future__ import annotations
+
 import dataclasses
 from collections.abc import Iterator, Mapping
 from contextlib import suppress

@@ -9,6 +9,8 @@ that form, so only an annotated parameter notices it (`graft.usercode.typed_argu
     type and state  the class of a dict, and the exact forms of an empty one and of its keys, by their JSON forms
 """
 
+from __future__ import annotations
+
 import marshal
 import math
 from collections import Counter, OrderedDict, defaultdict

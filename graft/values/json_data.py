@@ -1,5 +1,7 @@
 """Conversion to plain JSON, for the values that cross between a run and its callers. They carry no tags."""
 
+from __future__ import annotations
+
 import dataclasses
 import math
 import os

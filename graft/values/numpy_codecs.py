@@ -1,5 +1,7 @@
 """Codecs for numpy's arrays and scalars."""
 
+from __future__ import annotations
+
 from typing import Any, BinaryIO
 
 import numpy as np

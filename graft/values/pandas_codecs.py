@@ -5,6 +5,8 @@ column names and mixed objects, turns lists into arrays and NaN into None, and r
 pyarrow is needed only for columns that it already backs.
 """
 
+from __future__ import annotations
+
 from typing import Any, BinaryIO, Final
 
 import numpy as np

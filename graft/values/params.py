@@ -7,6 +7,8 @@ An expression can select any part of a param, so every tag in it has the field `
 names of its fields to their keys in the view, where they differ.
 """
 
+from __future__ import annotations
+
 from contextlib import suppress
 from typing import Any, Final
 

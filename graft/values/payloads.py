@@ -1,5 +1,7 @@
 """The binary content of opaque values: inline if it is small, and otherwise streamed to a store."""
 
+from __future__ import annotations
+
 import base64
 import io
 from collections.abc import Sequence

@@ -1,5 +1,7 @@
 """Codecs for polars' frames and series, in the Arrow IPC format. They do not need pyarrow."""
 
+from __future__ import annotations
+
 from typing import Any, BinaryIO
 
 import polars as pl

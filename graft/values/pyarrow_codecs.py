@@ -1,5 +1,7 @@
 """Codecs for Arrow's tables, record batches, arrays and scalars, in the IPC stream format."""
 
+from __future__ import annotations
+
 from typing import Any, BinaryIO
 
 import pyarrow as pa

@@ -4,6 +4,8 @@ A model is stored attribute by attribute. Dumping and validating it was rejected
 fields would be lost, and a subclass in a field would become its base class.
 """
 
+from __future__ import annotations
+
 import copy
 from collections.abc import Callable
 from functools import lru_cache, partial

@@ -1,5 +1,7 @@
 """Detection of the pydantic models whose JSON form is not simply that of their fields."""
 
+from __future__ import annotations
+
 from functools import lru_cache
 from typing import Any
 

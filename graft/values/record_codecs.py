@@ -7,6 +7,8 @@ change that would alter a value is an error.
 Histories of version 0 hash the stored form of arguments, so their tags lack the fields that were added since.
 """
 
+from __future__ import annotations
+
 import dataclasses
 from collections.abc import Callable, Container
 from contextlib import suppress

@@ -10,6 +10,8 @@ If a module no longer has the variable or the function that such a class came fr
 another module then matches too, provided that the rest of its description is equal.
 """
 
+from __future__ import annotations
+
 import typing
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,5 +1,7 @@
 """The payload format of arrays and pandas objects: a sequence of length-prefixed JSON headers and raw buffers."""
 
+from __future__ import annotations
+
 import math
 from collections.abc import Callable
 from typing import Any, BinaryIO, Final

@@ -5,6 +5,8 @@ A flow that iterates over a recorded set would therefore pair its members with o
 built-in set can be made to keep an order, so an async flow receives a subclass wherever the order could vary.
 """
 
+from __future__ import annotations
+
 import copy
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator

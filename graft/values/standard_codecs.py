@@ -1,5 +1,7 @@
 """Exact codecs for the standard library's types. A view is the documented JSON form."""
 
+from __future__ import annotations
+
 import base64
 import ipaddress
 from collections import Counter, OrderedDict, defaultdict, deque

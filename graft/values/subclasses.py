@@ -1,5 +1,7 @@
 """Subclasses of `str`, `list` and `dict` that have no codec, and can be stored only as the built-in type."""
 
+from __future__ import annotations
+
 from typing import Any, Final
 
 from graft.values.registry import builtin_codecs, registered

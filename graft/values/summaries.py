@@ -1,5 +1,7 @@
 """Descriptions of tabular values. They contain no data, so they need no redaction."""
 
+from __future__ import annotations
+
 from graft.plan.tags import Body
 
 

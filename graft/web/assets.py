@@ -1,5 +1,7 @@
 """The built web UI. Every page URL gets `index.html`, and the browser does the routing."""
 
+from __future__ import annotations
+
 import gzip
 import html
 import json

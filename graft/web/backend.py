@@ -1,5 +1,7 @@
 """The interface between the HTTP API and the process that serves it: a member, or `graft ui`."""
 
+from __future__ import annotations
+
 from collections.abc import Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol

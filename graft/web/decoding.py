@@ -1,5 +1,7 @@
 """Decoding of request parameters and bodies. Types are strict, and unknown names are errors."""
 
+from __future__ import annotations
+
 import re
 from collections.abc import Collection, Iterable
 from typing import Any

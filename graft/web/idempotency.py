@@ -8,6 +8,8 @@ A claim without a response means that the request is in progress, or that its me
 could take effect twice, so the repeat is rejected. The same holds if an alias may name another run by now.
 """
 
+from __future__ import annotations
+
 import hmac
 import re
 import secrets

@@ -8,6 +8,8 @@ second. A slow client holds no buffer: it just skips ticks.
 Every role in a namespace sees the same runs, so a read on behalf of one authorized caller serves the others there.
 """
 
+from __future__ import annotations
+
 from collections.abc import AsyncGenerator, Awaitable, Callable, Hashable, Iterator
 from contextlib import contextmanager
 from math import inf

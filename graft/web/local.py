@@ -1,5 +1,7 @@
 """The web front end of `graft ui`, `graft dev` and `graft run --ui`."""
 
+from __future__ import annotations
+
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import Final

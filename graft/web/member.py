@@ -1,5 +1,7 @@
 """The web front end of `graft serve`."""
 
+from __future__ import annotations
+
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 

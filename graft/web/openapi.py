@@ -1,5 +1,7 @@
 """The OpenAPI 3.1 document of the route table. `python -m graft.web.openapi` prints it."""
 
+from __future__ import annotations
+
 import inspect
 import json
 import sys

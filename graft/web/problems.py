@@ -1,5 +1,7 @@
 """Error responses in the problem details format of RFC 9457."""
 
+from __future__ import annotations
+
 import json
 import re
 from collections.abc import Mapping

@@ -1,5 +1,7 @@
 """JSON, streaming and download responses."""
 
+from __future__ import annotations
+
 import re
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing

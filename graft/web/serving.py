@@ -1,5 +1,7 @@
 """The assembly of the web UI and the HTTP API on a listener."""
 
+from __future__ import annotations
+
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Final

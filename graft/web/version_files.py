@@ -5,6 +5,8 @@ So it runs in a thread, whose reads go back to the event loop. It never imports 
 member.
 """
 
+from __future__ import annotations
+
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
 from functools import partial

@@ -14,6 +14,8 @@ A continuation is only a hint. It starts nothing, and the member (`graft.engine.
 check it. A coroutine that has read an event which the journal does not confirm is replayed (`JournalPage.confirmed`).
 """
 
+from __future__ import annotations
+
 import math
 import threading
 from collections.abc import Callable

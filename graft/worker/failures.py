@@ -1,5 +1,7 @@
 """The exceptions with which handlers end an attempt. The worker converts them to `ErrorRecord`s."""
 
+from __future__ import annotations
+
 from graft.plan import ErrorRecord
 
 DETAIL_CHARS = 4000

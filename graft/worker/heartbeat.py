@@ -7,6 +7,8 @@ attempt, so it costs no log entry of its own. It is also part of each report, fr
 outcome of an attempt whose process was killed or lost.
 """
 
+from __future__ import annotations
+
 import time
 from collections.abc import Callable
 from contextlib import suppress

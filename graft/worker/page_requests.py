@@ -1,5 +1,7 @@
 """The outcome with which the function of an async flow requests another page of its journal."""
 
+from __future__ import annotations
+
 from collections.abc import Awaitable, Callable
 
 from graft.plan.calls import decode_activation

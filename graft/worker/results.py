@@ -1,5 +1,7 @@
 """JSON encoding and validation of step results."""
 
+from __future__ import annotations
+
 import dataclasses
 import json
 import math

@@ -1,5 +1,7 @@
 """Resolution of secrets on the member that runs the step."""
 
+from __future__ import annotations
+
 import contextlib
 import os
 from collections import deque

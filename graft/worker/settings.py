@@ -1,5 +1,7 @@
 """Settings of a worker, and of the worker hosts of `graft serve`."""
 
+from __future__ import annotations
+
 import os
 from collections.abc import Mapping
 from pathlib import Path

@@ -1,5 +1,7 @@
 """An anonymous temporary file to which large queued values are spilled. It is never synced."""
 
+from __future__ import annotations
+
 import errno
 import os
 import tempfile

@@ -4,6 +4,8 @@ Invariant: no operation ever sees a reference. Whatever an expression may inspec
 up. A reference survives only in a field that the expression does not select, or where it is merely passed on.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Hashable
 from functools import partial
 from typing import Any, Final

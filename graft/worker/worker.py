@@ -5,6 +5,8 @@ outcome of its code, or as cancelled or timed out. Once the worker is closing, a
 later treats them as lost with this member.
 """
 
+from __future__ import annotations
+
 import contextlib
 import math
 import time

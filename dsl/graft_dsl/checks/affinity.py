@@ -1,5 +1,7 @@
 """Checks of `affinity`, and its translation to rules."""
 
+from __future__ import annotations
+
 from typing import Any
 
 from graft.plan.actions import TASK_KINDS

@@ -1,5 +1,7 @@
 """Checks of `with` against the parameters of a function or sub-flow."""
 
+from __future__ import annotations
+
 from typing import Any, Final
 
 from graft.errors import ExpressionError

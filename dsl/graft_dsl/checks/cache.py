@@ -1,5 +1,7 @@
 """Checks of `cache`: which steps can be cached, and what the key may contain."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 from typing import Any
 

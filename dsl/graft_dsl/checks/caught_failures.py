@@ -5,6 +5,8 @@ of the two paths needs, so a node with a dependency on the success path is valid
 path count: a node that merely reads a result there already has to state what to do without it, with `default()`.
 """
 
+from __future__ import annotations
+
 from graft.plan.joins import DEFAULT_JOIN
 from graft_dsl.checks.joins import Outcome, may_start
 from graft_dsl.declarations import BlockDecl, Expr, FlowDecl, NodeDecl

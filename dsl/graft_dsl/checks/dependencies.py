@@ -5,6 +5,8 @@ only order. A reference from inside a group to an outer node becomes an edge of 
 cycle detection.
 """
 
+from __future__ import annotations
+
 from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator
 from itertools import pairwise

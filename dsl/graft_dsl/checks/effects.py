@@ -1,5 +1,7 @@
 """Checks of `effect`, `check` and `undo`."""
 
+from __future__ import annotations
+
 from typing import Any, Final
 
 from graft.plan.actions import TASK_KINDS

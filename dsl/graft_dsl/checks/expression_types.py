@@ -4,6 +4,8 @@ This module works out which variables are in scope, their types, and which may b
 checks the expression, and the result is cached on it.
 """
 
+from __future__ import annotations
+
 import re
 from collections.abc import Iterable, Iterator
 from typing import Any

@@ -3,6 +3,8 @@
 It may be meant for another program, such as Docker or Jinja. So it is an error only if it names a value of this flow.
 """
 
+from __future__ import annotations
+
 import re
 from typing import Final
 

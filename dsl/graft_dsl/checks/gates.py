@@ -8,6 +8,8 @@
 GR222 and GR223 concern only Python flows, whose statements suggest an order that a flow file does not.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterable, Iterator
 from typing import Final
 

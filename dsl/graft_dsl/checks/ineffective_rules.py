@@ -3,6 +3,8 @@
 Only keys set on the node itself are checked, since a default may well be ineffective on some nodes.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 from typing import Any
 

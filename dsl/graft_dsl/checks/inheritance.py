@@ -3,6 +3,8 @@
 Its own keys take precedence, then the step's, then `[defaults]`.
 """
 
+from __future__ import annotations
+
 import os
 import re
 from pathlib import Path

@@ -4,6 +4,8 @@ The rules in `graft.plan.joins` are evaluated against every possible outcome of 
 need no separate knowledge of each rule.
 """
 
+from __future__ import annotations
+
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from functools import cache, lru_cache

@@ -1,5 +1,7 @@
 """Checks of the limits that are templates (`graft.plan.computed_limits`)."""
 
+from __future__ import annotations
+
 from typing import Final
 
 from graft.plan.computed_limits import COUNTS, MAX_PARALLEL, REPEAT_EVERY, REPEAT_MAX, TIMEOUT

@@ -1,5 +1,7 @@
 """Checks of `repeat` and `each_key`."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 from typing import Any
 

@@ -7,6 +7,8 @@ The run-time check backs this one, so it refuses only where null can plainly arr
 mentions the value silences it, whatever that condition proves.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 from typing import Any, Final
 

@@ -1,5 +1,7 @@
 """Checks that the annotated types of a Python function can be passed between steps."""
 
+from __future__ import annotations
+
 from graft.plan.signature import Signature
 from graft.plan.types import render_type
 from graft_dsl.declarations import NodeDecl

@@ -5,6 +5,8 @@ sub-flow's steps read the secret themselves (`graft_dsl.secret_bindings`). That 
 the param where it could use a secret of its own.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 from typing import Any, Final
 

@@ -5,6 +5,8 @@ therefore needs no `default()`, but a node that joins it with another branch doe
 block such a node instead (`graft.plan.blocking`).
 """
 
+from __future__ import annotations
+
 from functools import cache
 
 from attrs import define, field

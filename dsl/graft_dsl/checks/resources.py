@@ -1,5 +1,7 @@
 """Reading and checks of `[resources]`, `uses`, `priority` and `concurrency`."""
 
+from __future__ import annotations
+
 from typing import Any
 
 from graft.plan import Concurrency, DeclaredPool

@@ -1,5 +1,7 @@
 """The keys that may reference secrets, derived from the plan's actions."""
 
+from __future__ import annotations
+
 from graft.plan import Tree
 from graft.plan.actions import ACTIONS, evaluated_fields
 from graft_dsl.declarations import Expr, NodeDecl

@@ -1,5 +1,7 @@
 """Memoized lookup of Python signatures."""
 
+from __future__ import annotations
+
 from attrs import define, field
 
 from graft.plan.signature import Signature, SignatureResolver

@@ -1,5 +1,7 @@
 """Checks of a flow's `targets`: they are top-level nodes, and they produce everything that the outputs read."""
 
+from __future__ import annotations
+
 from graft.expressions.trees import free_vars
 from graft.plan import Block, Catch, Node
 from graft.plan.actions import ValueAction

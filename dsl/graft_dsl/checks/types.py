@@ -4,6 +4,8 @@ Nodes are visited in topological order, so the type of an `out` is known before 
 which is checked at run time. The type system itself is in `graft.plan.types`.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any

@@ -1,5 +1,7 @@
 """The record type of the code catalog."""
 
+from __future__ import annotations
+
 from textwrap import dedent, fill
 from typing import Any
 

@@ -1,5 +1,7 @@
 """Codes for dependencies, catches and ineffective settings."""
 
+from __future__ import annotations
+
 from graft_dsl.codes.code import Code, code
 
 CODES: tuple[Code, ...] = (

@@ -1,5 +1,7 @@
 """Codes for types, arguments, sub-flows, includes and top-level declarations."""
 
+from __future__ import annotations
+
 from graft_dsl.codes.code import Code, code
 
 CODES: tuple[Code, ...] = (

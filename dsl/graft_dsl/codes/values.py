@@ -1,5 +1,7 @@
 """Codes for files, keys and values."""
 
+from __future__ import annotations
+
 from graft_dsl.codes.code import Code, code
 
 CODES: tuple[Code, ...] = (

@@ -1,5 +1,7 @@
 """Completion of keys, values and expressions."""
 
+from __future__ import annotations
+
 import json
 import re
 from collections.abc import Iterable, Iterator

@@ -4,6 +4,8 @@ The current statement is tokenized up to the cursor. The rest of the document is
 lines, and is cached because it does not change while a line is typed.
 """
 
+from __future__ import annotations
+
 import re
 from functools import lru_cache
 

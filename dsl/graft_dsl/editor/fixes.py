@@ -1,5 +1,7 @@
 """Quick fixes derived from the hints of diagnostics."""
 
+from __future__ import annotations
+
 import json
 import re
 from collections.abc import Iterator

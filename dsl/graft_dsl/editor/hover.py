@@ -1,5 +1,7 @@
 """Hover information and go-to-definition."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,5 +1,7 @@
 """Lookup of the allowed keys and shapes by key path."""
 
+from __future__ import annotations
+
 from collections.abc import Mapping, Sequence
 
 from attrs import frozen

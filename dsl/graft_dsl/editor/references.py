@@ -1,5 +1,7 @@
 """Find-references and rename for nodes, across table headers, `targets`, `needs`, `catch` and expressions."""
 
+from __future__ import annotations
+
 import json
 from collections.abc import Iterator
 from typing import Any, Literal

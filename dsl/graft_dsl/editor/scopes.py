@@ -1,5 +1,7 @@
 """The names and types available to an expression at a given key path."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 from copy import copy
 from typing import Any

@@ -9,6 +9,8 @@ assignments, so narrowing is never invalidated.
 The checker is sound: if it reports no problem, any value that the evaluator returns has the inferred type.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -1,5 +1,7 @@
 """Error messages for unknown variables and fields."""
 
+from __future__ import annotations
+
 import re
 
 import msgspec

@@ -1,5 +1,7 @@
 """Typing rules for operators and functions."""
 
+from __future__ import annotations
+
 from collections.abc import Sequence
 from typing import Any
 

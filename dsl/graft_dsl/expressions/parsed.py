@@ -1,5 +1,7 @@
 """Results of parsing an expression."""
 
+from __future__ import annotations
+
 from collections.abc import Collection, Sequence
 from functools import cached_property
 from typing import Any

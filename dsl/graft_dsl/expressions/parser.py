@@ -4,6 +4,8 @@ Invalid input is reported in `Parsed.problems` and never raises. Limits on lengt
 `ast` from hostile input.
 """
 
+from __future__ import annotations
+
 import re
 from collections.abc import Iterable
 

@@ -7,6 +7,8 @@ overflow the parser's stack.
 F-strings are parsed here so that they have exact positions, and follow the 3.12 quoting rules in every version.
 """
 
+from __future__ import annotations
+
 import re
 from collections.abc import Iterator
 from typing import Literal

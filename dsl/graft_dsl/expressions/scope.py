@@ -1,5 +1,7 @@
 """The typing environment of an expression."""
 
+from __future__ import annotations
+
 from collections.abc import Collection, Mapping
 
 from msgspec import Struct

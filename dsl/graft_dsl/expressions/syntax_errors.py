@@ -1,5 +1,7 @@
 """Messages and hints for unsupported syntax."""
 
+from __future__ import annotations
+
 import ast
 import keyword
 import re

@@ -1,5 +1,7 @@
 """Conversion of Python ASTs to expression trees, rejecting unsupported syntax."""
 
+from __future__ import annotations
+
 import ast
 import math
 import re

@@ -1,5 +1,7 @@
 """The keys that choose where a function or command runs."""
 
+from __future__ import annotations
+
 from graft.plan.placement import LOCAL_EXECUTORS
 from graft_dsl.grammar.modifiers import Modifier
 from graft_dsl.grammar.shapes import Duration, Fields, KeySpec, OneOf, Text

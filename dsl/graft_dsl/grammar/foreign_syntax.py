@@ -1,5 +1,7 @@
 """Graft equivalents of other tools' syntax. These are only suggested, never accepted."""
 
+from __future__ import annotations
+
 from graft.plan.actions import KINDS
 
 SYNONYMS: dict[str, str] = {

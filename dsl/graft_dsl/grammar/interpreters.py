@@ -1,5 +1,7 @@
 """Inline scripts: the options that make an interpreter run one, such as `bash -c`, and the quoting of a shell."""
 
+from __future__ import annotations
+
 import re
 from collections.abc import Sequence
 from typing import Final

@@ -4,6 +4,8 @@ Most apply to a class of kinds, given by `on`. Kind-specific modifiers are defin
 of this file if several kinds share them.
 """
 
+from __future__ import annotations
+
 from typing import Literal, get_args
 
 from attrs import frozen

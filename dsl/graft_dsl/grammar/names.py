@@ -1,5 +1,7 @@
 """Naming rules. The `*_problem` functions return a phrase such as "is reserved", or None for a valid name."""
 
+from __future__ import annotations
+
 import re
 from collections.abc import Container
 from functools import lru_cache

@@ -1,5 +1,7 @@
 """The interface that each module in `graft_dsl.kinds` implements."""
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from typing import Any
 

@@ -3,6 +3,8 @@
 Complex values are replaced by a placeholder.
 """
 
+from __future__ import annotations
+
 import json
 import re
 from collections.abc import Callable

@@ -1,5 +1,7 @@
 """The keys of `[[triggers]]`, and the type of the `trigger` variable."""
 
+from __future__ import annotations
+
 from collections.abc import Mapping
 from typing import Any, Final
 

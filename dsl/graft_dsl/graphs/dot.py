@@ -1,5 +1,7 @@
 """Graphviz output. Scopes are clusters, and their edges end at the cluster's border."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 
 from graft.plan.actions import ALL_ACTIONS, Outline

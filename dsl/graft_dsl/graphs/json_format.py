@@ -1,5 +1,7 @@
 """JSON output: flat lists of nodes and edges, identified by path."""
 
+from __future__ import annotations
+
 import json
 from collections.abc import Iterator
 from typing import Any

@@ -1,5 +1,7 @@
 """Mermaid flowchart output."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 
 from graft.plan.actions import ALL_ACTIONS, Outline

@@ -1,5 +1,7 @@
 """Self-contained SVG output, without scripts or embedded fonts."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 from itertools import pairwise
 from xml.sax.saxutils import escape

@@ -1,5 +1,7 @@
 """Terminal output: a tree of scopes, with nodes in topological order."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 
 from graft.plan.actions import KIND_NAMES

@@ -5,6 +5,8 @@ and `CRON_TZ` sets the time zone. Cron runs commands in the home directory and w
 the directory and shell explicitly.
 """
 
+from __future__ import annotations
+
 import re
 import shlex
 from pathlib import PurePosixPath

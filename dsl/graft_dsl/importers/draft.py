@@ -1,5 +1,7 @@
 """The result of an import."""
 
+from __future__ import annotations
+
 from typing import Any, Final
 
 from attrs import define, field

@@ -3,6 +3,8 @@
 https://docs.github.com/en/actions/reference/workflows-and-actions/expressions
 """
 
+from __future__ import annotations
+
 import json
 import re
 from collections.abc import Callable

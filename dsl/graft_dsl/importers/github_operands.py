@@ -1,5 +1,7 @@
 """GitHub's loose comparisons: strings ignore case, and values of different types compare as numbers."""
 
+from __future__ import annotations
+
 import json
 import math
 import operator

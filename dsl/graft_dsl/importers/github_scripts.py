@@ -4,6 +4,8 @@ GitHub pastes the value of `${{ … }}` into the script before the shell parses 
 instead, which is equivalent only if the shell expands it there and the value holds no shell syntax.
 """
 
+from __future__ import annotations
+
 import re
 from typing import Final, NamedTuple
 

@@ -1,5 +1,7 @@
 """Repair of imported flows so that they pass `graft check`. Each compile error becomes a review note."""
 
+from __future__ import annotations
+
 import pathlib
 from typing import Any, Final
 

@@ -1,5 +1,7 @@
 """Node kinds. Each action in `graft.plan.actions` needs a module here, named after its key, that defines `KIND`."""
 
+from __future__ import annotations
+
 from importlib import import_module
 
 from graft.plan.actions import ACTIONS

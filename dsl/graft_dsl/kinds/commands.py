@@ -1,5 +1,7 @@
 """Environment and output handling shared by `run`, `exec` and `http`."""
 
+from __future__ import annotations
+
 from collections.abc import Sequence
 from glob import has_magic
 from itertools import dropwhile

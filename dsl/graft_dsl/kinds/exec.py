@@ -1,5 +1,7 @@
 """The `exec` kind: a program run without a shell."""
 
+from __future__ import annotations
+
 import json
 import shlex
 from pathlib import Path

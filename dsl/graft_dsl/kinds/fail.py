@@ -1,5 +1,7 @@
 """The `fail` kind: an explicit failure."""
 
+from __future__ import annotations
+
 from typing import Any
 
 from graft.plan.actions import FailAction

@@ -1,5 +1,7 @@
 """The `flow` kind: a sub-flow."""
 
+from __future__ import annotations
+
 from typing import Any
 
 from graft.plan.actions import FlowAction

@@ -1,5 +1,7 @@
 """The `http` kind: an HTTP request."""
 
+from __future__ import annotations
+
 import re
 from typing import Any
 

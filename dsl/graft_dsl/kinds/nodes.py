@@ -1,5 +1,7 @@
 """The `nodes` kind: a group."""
 
+from __future__ import annotations
+
 from typing import Any
 
 from graft.plan.actions import GroupAction

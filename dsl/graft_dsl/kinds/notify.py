@@ -1,5 +1,7 @@
 """The `notify` kind: a message to a chat, mail or paging service, sent with Apprise."""
 
+from __future__ import annotations
+
 from typing import Any, Final
 
 from graft.plan.actions import NotifyAction

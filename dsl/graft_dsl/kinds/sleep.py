@@ -1,5 +1,7 @@
 """The `sleep` kind: a durable timer."""
 
+from __future__ import annotations
+
 from typing import Any
 
 from graft.plan.actions import SleepAction

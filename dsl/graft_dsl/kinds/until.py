@@ -1,5 +1,7 @@
 """The `until` kind: a durable timer with an absolute deadline."""
 
+from __future__ import annotations
+
 from typing import Any
 
 from graft.plan.actions import UntilAction

@@ -1,5 +1,7 @@
 """The `value` kind: a computed value."""
 
+from __future__ import annotations
+
 from typing import Any
 
 from graft.plan.actions import ValueAction

@@ -1,5 +1,7 @@
 """The `wait` kind: a wait for an approval or a signal."""
 
+from __future__ import annotations
+
 import re
 from collections.abc import Iterator
 from typing import Any

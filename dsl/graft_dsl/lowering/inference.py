@@ -1,5 +1,7 @@
 """Inference of the Python type of one expression, with rewrites of the operations that need it."""
 
+from __future__ import annotations
+
 from collections.abc import Callable, Sequence
 from decimal import Decimal, InvalidOperation
 from typing import Any, Final

@@ -4,6 +4,8 @@
 as their stored form, so fewer operations differ there.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterator, Sequence
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal

@@ -5,6 +5,8 @@ cached check could repeat a payment, and `runs_on` could strand a rollback. They
 may be written for another flow. But it is an error if an undo would lose its `concurrency`, and so overlap.
 """
 
+from __future__ import annotations
+
 import ast
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final

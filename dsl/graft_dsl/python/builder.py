@@ -7,6 +7,8 @@ Importing large libraries on a cold machine takes much longer than any flow func
 limit. That includes the imports inside a flow function, which a periodic timer recognizes by the call stack.
 """
 
+from __future__ import annotations
+
 import re
 import signal
 import sys

@@ -5,6 +5,8 @@ the initial `n`. The source tells which variables the body reads before it assig
 the body tell which of those it changed.
 """
 
+from __future__ import annotations
+
 import ast
 import inspect
 import sys

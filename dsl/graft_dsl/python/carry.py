@@ -5,6 +5,8 @@ start of an iteration, and `n` the value at its end. Inlining `n_in` would save 
 the body, as in `until=before == turn.n`, would then read the new value.
 """
 
+from __future__ import annotations
+
 from collections.abc import Collection, Mapping
 from typing import Any, Final
 

@@ -3,6 +3,8 @@
 The compiler consumes these calls (`graft_dsl.lowering`), so they never reach a plan.
 """
 
+from __future__ import annotations
+
 from typing import Any
 
 from graft.expressions import Tree

@@ -4,6 +4,8 @@ Python evaluates a default once, at import. That is right for a script, but a de
 every run. Evaluating it twice cannot tell, since `date.today()` repeats itself, so this reads the source.
 """
 
+from __future__ import annotations
+
 import ast
 import inspect
 from collections.abc import Callable, Iterator

@@ -1,5 +1,7 @@
 """The Python types that a flow function declares, which the types of its document cannot express."""
 
+from __future__ import annotations
+
 from collections.abc import Mapping
 from typing import Any
 

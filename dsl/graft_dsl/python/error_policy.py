@@ -3,6 +3,8 @@
 They belong to the code and not to the plan, so a run that moves to another release gets that release's.
 """
 
+from __future__ import annotations
+
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 

@@ -1,5 +1,7 @@
 """Translation of diagnostics from TOML syntax to Python syntax."""
 
+from __future__ import annotations
+
 import re
 from collections.abc import Iterable
 from typing import Final

@@ -7,6 +7,8 @@ could give a different result.
 Clock, random and network calls in the flow function itself are flagged too, since every run would share their result.
 """
 
+from __future__ import annotations
+
 import ast
 import enum
 import inspect

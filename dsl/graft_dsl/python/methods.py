@@ -1,5 +1,7 @@
 """The refusal of a method as a task. A worker imports a task by name, so it would have no instance to call it on."""
 
+from __future__ import annotations
+
 import inspect
 from typing import Any
 

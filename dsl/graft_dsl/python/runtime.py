@@ -4,6 +4,8 @@ The language only declares steps. Running a flow, and making a step of an async 
 import. `graft.flow_runtime.GraftRuntime` implements those operations.
 """
 
+from __future__ import annotations
+
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import cache
 from typing import Any, Never, NoReturn, Protocol, cast

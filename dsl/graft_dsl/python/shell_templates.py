@@ -4,6 +4,8 @@ Each value travels in an environment variable, which the script reads in double 
 script was rejected: a DAG does not have it yet, and a secret would be stored in the plan.
 """
 
+from __future__ import annotations
+
 from collections.abc import Mapping
 from string.templatelib import Interpolation, Template, convert
 from typing import Any, Final

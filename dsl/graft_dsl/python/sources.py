@@ -1,5 +1,7 @@
 """AST access to the source of flow functions."""
 
+from __future__ import annotations
+
 import ast
 import linecache
 from collections.abc import Callable

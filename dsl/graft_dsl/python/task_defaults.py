@@ -1,5 +1,7 @@
 """The default arguments of a task that have to be passed to its `check`."""
 
+from __future__ import annotations
+
 from collections.abc import Callable, Collection
 from typing import Any
 

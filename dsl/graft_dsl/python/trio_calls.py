@@ -1,5 +1,7 @@
 """Static detection of Trio's functions in an async flow, whose event loop is asyncio's."""
 
+from __future__ import annotations
+
 import ast
 import sys
 from collections.abc import Callable, Iterator

@@ -1,5 +1,7 @@
 """Find the length of a run-time tuple from annotations, so that a flow function can unpack it."""
 
+from __future__ import annotations
+
 import inspect
 import typing
 

@@ -1,5 +1,7 @@
 """Reading of flow files, and the project boundary that restricts includes."""
 
+from __future__ import annotations
+
 import os
 import re
 import stat

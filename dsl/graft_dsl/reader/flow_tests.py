@@ -10,6 +10,8 @@
     expect = ["attempts('charge') == 1"]
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Final

@@ -3,6 +3,8 @@
 Both are applied to the raw document. Merged keys keep their original locations for diagnostics.
 """
 
+from __future__ import annotations
+
 import os
 from pathlib import Path
 from typing import Any, Final

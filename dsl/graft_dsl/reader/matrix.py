@@ -5,6 +5,8 @@
     matrix = { py = ["3.11", "3.12"], os = ["linux", "mac"], exclude = [{ py = "3.11", os = "mac" }] }
 """
 
+from __future__ import annotations
+
 import json
 from itertools import product
 from math import prod

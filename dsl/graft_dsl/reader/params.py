@@ -1,5 +1,7 @@
 """The reader for `[params.NAME]`: type, default and constraints."""
 
+from __future__ import annotations
+
 import math
 import re
 from typing import Any

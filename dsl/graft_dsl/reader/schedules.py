@@ -1,5 +1,7 @@
 """Checking and building of `[[schedules]]`. Schedules are not part of the plan, since no run depends on them."""
 
+from __future__ import annotations
+
 from typing import Any
 
 from graft.calendars import MIN_INTERVAL_MS, check_cron, check_zone

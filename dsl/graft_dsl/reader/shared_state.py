@@ -1,5 +1,7 @@
 """The reader for `[state]`: fields shared by the steps of a run."""
 
+from __future__ import annotations
+
 from typing import Any
 
 import msgspec

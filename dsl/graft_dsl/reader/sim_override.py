@@ -4,6 +4,8 @@ Step models, other runs and deployed flows are inherited from the flow, because 
 every test.
 """
 
+from __future__ import annotations
+
 from collections.abc import Mapping
 from typing import Any
 

@@ -3,6 +3,8 @@
 See `graft.plan.sim_settings` for how steps are named.
 """
 
+from __future__ import annotations
+
 import re
 from collections.abc import Iterator
 from itertools import islice

@@ -1,5 +1,7 @@
 """Common code for schedules and triggers, which are lists of rules that start the flow with params."""
 
+from __future__ import annotations
+
 from typing import Any, Final
 
 from graft.plan.deployment import CHANGED_PARAM

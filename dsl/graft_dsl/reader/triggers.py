@@ -1,5 +1,7 @@
 """Checking and building of `[[triggers]]`. Like schedules, they are not part of the plan."""
 
+from __future__ import annotations
+
 import glob
 import os
 import re

@@ -4,6 +4,8 @@ An invalid value is reported and becomes `INVALID`. The caller drops the key and
 error.
 """
 
+from __future__ import annotations
+
 import json
 import math
 import re

@@ -1,5 +1,7 @@
 """TOML parsing, with limits on document size and integers."""
 
+from __future__ import annotations
+
 import re
 from typing import Any
 

@@ -1,5 +1,7 @@
 """Diagnostics for TOML syntax errors. Imported only when parsing fails."""
 
+from __future__ import annotations
+
 import re
 from collections.abc import Iterable
 

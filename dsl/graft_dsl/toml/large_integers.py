@@ -1,5 +1,7 @@
 """The 64-bit limit on integers, shared by both front ends."""
 
+from __future__ import annotations
+
 from typing import Any
 
 from graft.plan.quantities import MAX_INT64, MIN_INT64

@@ -1,5 +1,7 @@
 """An index of the source spans in a TOML document."""
 
+from __future__ import annotations
+
 from attrs import define, field
 
 from graft_dsl.toml.syntax import Header, Key, Pair, TomlScanError, Value, scan

@@ -1,5 +1,7 @@
 """The entry point of a child that is a new interpreter: `python -m graft.apps.children`, with a socket as stdin."""
 
+from __future__ import annotations
+
 import sys
 
 from graft.apps.app import App

@@ -1,5 +1,7 @@
 """The parent's side of one child: its process, its socket and its current attempt."""
 
+from __future__ import annotations
+
 import math
 import socket
 from collections.abc import Callable

@@ -3,6 +3,8 @@
 It has no versions, because a worker refuses a child with another version of Graft.
 """
 
+from __future__ import annotations
+
 import os
 from pathlib import Path
 from typing import Final

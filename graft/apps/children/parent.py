@@ -1,5 +1,7 @@
 """A child's connection to its parent, which takes the place of a worker's connection to the cluster."""
 
+from __future__ import annotations
+
 import math
 import os
 import socket

@@ -7,6 +7,8 @@ Children are new interpreters, or with `--preload` forks of a `Template`. A fork
 locks of its threads and the connections of its lifespan.
 """
 
+from __future__ import annotations
+
 import signal
 import socket
 from collections.abc import Callable, Mapping

@@ -1,5 +1,7 @@
 """The life of a child, whether it is a new interpreter or a fork: enter the lifespan, and serve the parent."""
 
+from __future__ import annotations
+
 import io
 import socket
 import sys

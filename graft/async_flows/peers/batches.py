@@ -1,5 +1,7 @@
 """The awaitable that `aenqueue_many` returns inside an async flow."""
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 

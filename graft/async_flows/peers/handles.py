@@ -1,5 +1,7 @@
 """The handle of another run inside an async flow."""
 
+from __future__ import annotations
+
 import zlib
 from collections.abc import Awaitable
 from typing import Any, Final, NoReturn

@@ -3,6 +3,8 @@
 They are built from the step's record on the first execution too, so a replay receives the same.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 

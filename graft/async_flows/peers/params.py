@@ -1,5 +1,7 @@
 """Conversion of the params of a start from the exact form in which the flow has passed them to the library's form."""
 
+from __future__ import annotations
+
 from collections.abc import Collection
 from contextvars import Context
 from pathlib import Path

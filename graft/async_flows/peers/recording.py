@@ -4,6 +4,8 @@ A start may turn out to be invalid only now: its flow does not compile, or its p
 to catch that, and a replay must see the same. So such a call is recorded as a step that fails.
 """
 
+from __future__ import annotations
+
 import functools
 from typing import Any, Final
 

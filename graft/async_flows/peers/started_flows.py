@@ -4,6 +4,8 @@ The plan is the one that the library would submit, with its params, validators, 
 named as those of a sub-flow are, because the new run gets its starter's code.
 """
 
+from __future__ import annotations
+
 import functools
 import os
 from collections.abc import Callable, Hashable

@@ -1,5 +1,7 @@
 """The awaitable for an operation on another run, and the checks of its arguments."""
 
+from __future__ import annotations
+
 from collections.abc import Callable, Mapping
 from typing import Any, NoReturn
 from uuid import UUID

@@ -11,6 +11,8 @@ a call must have them only if it has the field.
 A class counts under its current name, so one that has moved is the same as long as its old name is an alias.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Collection, Iterator, Mapping
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple

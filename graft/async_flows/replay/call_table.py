@@ -1,5 +1,7 @@
 """The pending calls of one execution, and how far the journal has caught up with them."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 
 from graft.async_flows.pending import LoopTimer, PendingCall, StepCall

@@ -15,6 +15,8 @@ In an app, a call of another release may match although its arguments differ (`r
 Nothing is recorded for a replay that has diverged. `graft.engine.calls.settle` then parks the function, or fails it.
 """
 
+from __future__ import annotations
+
 from functools import cached_property
 from typing import Final
 

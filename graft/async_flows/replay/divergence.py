@@ -1,5 +1,7 @@
 """The error for a replay that does not match its journal, and the description of what differs."""
 
+from __future__ import annotations
+
 import sys
 from collections.abc import Iterator
 from itertools import zip_longest

@@ -11,6 +11,8 @@ recorded call has one candidate, and no different recorded call wants that. Bran
 calls, as in `matching`, because an edit may have changed them.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import cache, cached_property, lru_cache

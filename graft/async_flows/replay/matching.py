@@ -10,6 +10,8 @@ precede it, and then matches even if its length differs.
 An upgrade that changes a sleep in progress is refused, since the change would have no effect.
 """
 
+from __future__ import annotations
+
 from collections.abc import Hashable, Iterator
 from typing import NamedTuple
 

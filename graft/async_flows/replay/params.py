@@ -4,6 +4,8 @@ One that holds its default is ignored. Any other carries a caller's intent, such
 after a plain removal: the flow has no new param that could be its new name, and does not predate it.
 """
 
+from __future__ import annotations
+
 from collections.abc import Collection, Mapping
 from typing import Any
 

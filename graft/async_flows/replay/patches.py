@@ -8,6 +8,8 @@ The answers arrive in the header of every page. As entries they would come too l
 during which the function has asked.
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 from graft.plan.calls import LAST_POSITION, MAX_PATCHES, VERSION_PATCHES, JournalPage, Patch

@@ -7,6 +7,8 @@ The calls that a retry has removed are not entries. The engine gives a new call 
 result or its idempotency key. It cannot compare arguments, so the activation names those that a new call extends.
 """
 
+from __future__ import annotations
+
 from collections import Counter
 from collections.abc import Iterable
 from functools import cached_property

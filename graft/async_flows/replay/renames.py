@@ -4,6 +4,8 @@ A call's digest covers the names of its arguments and of a message's class. Rele
 tries the other spellings instead.
 """
 
+from __future__ import annotations
+
 import operator
 import sys
 from collections.abc import Iterable, Iterator, Mapping

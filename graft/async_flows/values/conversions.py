@@ -10,6 +10,8 @@ each cached coroutine which value was recorded, and one that has another value m
 The classes of a step's exception are recorded in the same way (`graft.async_flows.values.seen_classes`).
 """
 
+from __future__ import annotations
+
 from typing import Any, NamedTuple
 
 import msgspec

@@ -6,6 +6,8 @@ After a class has been renumbered or reordered, that would silently give another
 each number and position stood for (`Call.names`), and a replay compares that with the present classes.
 """
 
+from __future__ import annotations
+
 from collections.abc import Container, Iterable, Iterator
 from enum import Enum
 

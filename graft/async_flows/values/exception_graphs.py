@@ -7,6 +7,8 @@ An exception is rebuilt without calling its constructor, which may take other ar
 is refused: an argument or a field that has no stored form, or that does not fit, is replaced with `Unrecorded`.
 """
 
+from __future__ import annotations
+
 import asyncio
 import base64
 import re

@@ -1,5 +1,7 @@
 """The params and the results of flows, as the function of an async flow receives them."""
 
+from __future__ import annotations
+
 import copy
 from contextlib import suppress
 from contextvars import Context

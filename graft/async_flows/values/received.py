@@ -9,6 +9,8 @@ object is remembered. A call that passes the same object, which still encodes as
 form instead. An object that the flow has changed or built is encoded as usual, so a real difference is still found.
 """
 
+from __future__ import annotations
+
 import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress

@@ -6,6 +6,8 @@ branch. The same holds if the class has other bases now. Only the flow's process
 delivery records that, like a converted message (`graft.async_flows.values.conversions`).
 """
 
+from __future__ import annotations
+
 import msgspec
 
 from graft.plan.tags import Body

@@ -3,6 +3,8 @@
 The flow may run in another process than the task, so the record has only the locations of the frames.
 """
 
+from __future__ import annotations
+
 import sys
 import traceback
 from types import FrameType, TracebackType

@@ -1,5 +1,7 @@
 """The substitute for an argument or a field of an exception that has no stored form."""
 
+from __future__ import annotations
+
 from typing import Any, NoReturn
 
 from graft.errors import GraftError

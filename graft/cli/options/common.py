@@ -1,5 +1,7 @@
 """Options shared by several commands."""
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from typing import Any
 

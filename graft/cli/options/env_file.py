@@ -1,5 +1,7 @@
 """The `--env-file` option."""
 
+from __future__ import annotations
+
 import os
 from collections.abc import Sequence
 from functools import partial

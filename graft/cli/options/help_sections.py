@@ -1,5 +1,7 @@
 """Headings for the help of a command that has many options."""
 
+from __future__ import annotations
+
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 

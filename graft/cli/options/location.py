@@ -1,5 +1,7 @@
 """The options that select a data directory or a cluster."""
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from functools import wraps
 from typing import Any, cast

@@ -1,5 +1,7 @@
 """The options with which `graft sim` takes its mocks from a recorded run."""
 
+from __future__ import annotations
+
 import shlex
 from collections.abc import Callable
 from typing import Any

@@ -1,5 +1,7 @@
 """The option and the progress messages that `graft restore`, `graft recover` and `graft failover --force` share."""
 
+from __future__ import annotations
+
 import time
 from collections.abc import Callable
 from typing import Any, Final

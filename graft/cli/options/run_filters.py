@@ -1,5 +1,7 @@
 """The filters that `graft runs` shares with the commands that act on many runs."""
 
+from __future__ import annotations
+
 from collections.abc import Callable, Mapping, Sequence
 from functools import wraps
 from typing import Any

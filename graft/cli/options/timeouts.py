@@ -1,5 +1,7 @@
 """The value of `--timeout`: a duration, or a number of seconds."""
 
+from __future__ import annotations
+
 from graft.errors import UsageError
 from graft.plan.types import convert
 

@@ -1,5 +1,7 @@
 """Points in time on the command line."""
 
+from __future__ import annotations
+
 from contextlib import suppress
 from datetime import datetime
 

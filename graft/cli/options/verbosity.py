@@ -4,6 +4,8 @@
 at the end, and is the default elsewhere and in CI. `--json` includes log lines only with an explicit `all`.
 """
 
+from __future__ import annotations
+
 import os
 import sys
 from collections.abc import Callable, Iterable, Mapping

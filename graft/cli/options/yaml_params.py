@@ -5,6 +5,8 @@ text, and is converted like a command-line argument. An untyped one is a number 
 and Python agree on its value.
 """
 
+from __future__ import annotations
+
 import re
 from collections.abc import Iterable
 from typing import Any, Final

@@ -1,5 +1,7 @@
 """Text and JSON output for apps, their releases and their workers."""
 
+from __future__ import annotations
+
 import sys
 from collections.abc import Iterator, Sequence
 from typing import Any, Final

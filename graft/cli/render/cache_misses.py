@@ -1,5 +1,7 @@
 """The lines of a run's summary that say why cached steps ran."""
 
+from __future__ import annotations
+
 from contextlib import suppress
 from itertools import islice
 from typing import Final

@@ -1,5 +1,7 @@
 """The capacity report of `graft sim --workload`."""
 
+from __future__ import annotations
+
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final

@@ -3,6 +3,8 @@
 The page is one file that loads nothing. Traces are collapsed, so that all findings can be read first.
 """
 
+from __future__ import annotations
+
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final

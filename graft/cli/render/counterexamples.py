@@ -1,5 +1,7 @@
 """Simulation reports, written for flow authors who need not know cluster internals."""
 
+from __future__ import annotations
+
 import sys
 from collections.abc import Sequence
 from typing import Any

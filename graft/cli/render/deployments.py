@@ -1,5 +1,7 @@
 """Text and JSON output for deployed flows and their triggers."""
 
+from __future__ import annotations
+
 import json
 from collections.abc import Iterator, Sequence
 from typing import Any, Final

@@ -1,5 +1,7 @@
 """The status display of `graft dev`."""
 
+from __future__ import annotations
+
 import shlex
 import sys
 from contextlib import AbstractContextManager, nullcontext, suppress

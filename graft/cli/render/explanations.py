@@ -1,5 +1,7 @@
 """Rendering of run and step explanations."""
 
+from __future__ import annotations
+
 import heapq
 from collections.abc import Iterator, Sequence
 from typing import Final

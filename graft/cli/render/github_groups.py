@@ -4,6 +4,8 @@ Step output is wrapped in `::stop-commands::`, so that it cannot inject workflow
 https://docs.github.com/actions/reference/workflow-commands-for-github-actions.
 """
 
+from __future__ import annotations
+
 import secrets
 from collections.abc import Iterable, Iterator
 

@@ -1,5 +1,7 @@
 """JUnit XML reports."""
 
+from __future__ import annotations
+
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from xml.etree.ElementTree import Element, SubElement, parse, tostring

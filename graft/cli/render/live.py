@@ -4,6 +4,8 @@ Auto-refresh is off because Rich would draw from its own thread. Each frame is f
 steps that do not fit are summarized as counts (see `graft.cli.render.board`).
 """
 
+from __future__ import annotations
+
 import time
 from types import TracebackType
 from typing import IO

@@ -1,5 +1,7 @@
 """Self-contained HTML pages, built as element trees so that user text cannot inject markup."""
 
+from __future__ import annotations
+
 import re
 from collections.abc import Mapping
 from typing import Final

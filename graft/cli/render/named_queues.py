@@ -1,5 +1,7 @@
 """Text and JSON output for the named queues of apps."""
 
+from __future__ import annotations
+
 from collections.abc import Sequence
 from typing import Any, Final
 

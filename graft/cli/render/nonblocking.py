@@ -3,6 +3,8 @@
 Checking that a terminal is writable is not enough, because Ctrl-S can suspend it before the write has finished.
 """
 
+from __future__ import annotations
+
 import io
 import os
 import select

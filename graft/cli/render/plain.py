@@ -10,6 +10,8 @@ its progress and each unsuccessful item. The deadlines of async flows are report
 expire. `verbose` shows every change.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable
 
 from graft import formatting

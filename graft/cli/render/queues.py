@@ -1,5 +1,7 @@
 """Text and JSON output for the queues of flows."""
 
+from __future__ import annotations
+
 import sys
 from collections.abc import Sequence
 from typing import Any, Final

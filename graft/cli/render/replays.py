@@ -1,5 +1,7 @@
 """The output of `graft replay`: the trace and its differences from the recording."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 

@@ -1,5 +1,7 @@
 """The summary of a simulation: a verdict, coverage, advice and statistics. All report formats share its wording."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 

@@ -1,5 +1,7 @@
 """Rendering of a single step for `graft show RUN STEP`."""
 
+from __future__ import annotations
+
 import json
 from collections.abc import Iterator, Sequence
 from shlex import quote

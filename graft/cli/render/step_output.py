@@ -4,6 +4,8 @@ Lines are read from the logs only as fast as they can be displayed, so a slow re
 buffering. In grouped mode, a step's output is printed when it finishes, to avoid interleaving.
 """
 
+from __future__ import annotations
+
 import math
 import select
 import sys

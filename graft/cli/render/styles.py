@@ -4,6 +4,8 @@ A line is a list of spans. The live view passes them to Rich and other output re
 same.
 """
 
+from __future__ import annotations
+
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cached_property

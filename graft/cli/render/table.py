@@ -1,5 +1,7 @@
 """Plain-text tables."""
 
+from __future__ import annotations
+
 import sys
 from collections.abc import Iterator, Sequence
 

@@ -7,6 +7,8 @@ sequences.
 Colour follows `NO_COLOR` (https://no-color.org), then `FORCE_COLOR`, then whether the stream is a terminal.
 """
 
+from __future__ import annotations
+
 import codecs
 import io
 import os

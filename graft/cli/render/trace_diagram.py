@@ -4,6 +4,8 @@ A trace is a table rather than an image, so that it can be searched, selected an
 script overlays messages and leases once the row positions are known.
 """
 
+from __future__ import annotations
+
 from collections.abc import Sequence
 from heapq import nsmallest
 from itertools import count, pairwise

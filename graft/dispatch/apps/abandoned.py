@@ -1,5 +1,7 @@
 """The member's record of one worker's abandoned threads. See `graft.engine.threads`."""
 
+from __future__ import annotations
+
 import math
 from typing import Final
 

@@ -1,5 +1,7 @@
 """The member's record of an app's attempt."""
 
+from __future__ import annotations
+
 from typing import Protocol
 
 from msgspec.structs import replace

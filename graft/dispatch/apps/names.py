@@ -1,5 +1,7 @@
 """The names under which the engine knows the app of an attempt, and its kind of slot."""
 
+from __future__ import annotations
+
 from graft.namespaces import namespace_of, qualify
 from graft.plan.apps import slot_kind
 from graft.plan.calls import is_function

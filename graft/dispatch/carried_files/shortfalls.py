@@ -1,5 +1,7 @@
 """The messages about the files that hold a run on a member, and that a step lacks elsewhere. Nothing here does I/O."""
 
+from __future__ import annotations
+
 import os
 import re
 from collections import Counter

@@ -5,6 +5,8 @@ each path is opened one name at a time, never through a link. Only what belongs 
 created is given to that user, without setuid bits.
 """
 
+from __future__ import annotations
+
 import errno
 import os
 import re

@@ -1,5 +1,7 @@
 """Enforcement of a namespace's user and executors. It acts on attempts, so it covers every way that a run starts."""
 
+from __future__ import annotations
+
 import os
 import time
 from collections.abc import Callable, Sequence

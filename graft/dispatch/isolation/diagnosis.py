@@ -1,5 +1,7 @@
 """Detection of settings and file modes that give steps too much access, or too little."""
 
+from __future__ import annotations
+
 import os
 import sys
 from collections.abc import Iterator, Sequence

@@ -10,6 +10,8 @@
 A user never owns the parent of its directories, so it cannot replace one with a link for the member to follow.
 """
 
+from __future__ import annotations
+
 import os
 import shutil
 import stat

@@ -5,6 +5,8 @@ which the user cannot modify. Outputs are copied and verified rather than moved,
 give it the name of another namespace's blob. A shared sticky directory was rejected for the same reason.
 """
 
+from __future__ import annotations
+
 import os
 from collections.abc import Iterable
 from contextlib import suppress

@@ -8,6 +8,8 @@ Only the applied state decides what is removed. A settled job never becomes live
 or no lease cannot remove one that its successor needs.
 """
 
+from __future__ import annotations
+
 import logging
 import math
 import os

@@ -1,5 +1,7 @@
 """A member's connections to executors. Each is opened on first use, and stays open until the member stops."""
 
+from __future__ import annotations
+
 import logging
 import os
 from collections import defaultdict

@@ -1,5 +1,7 @@
 """Messages from a process to its job runner."""
 
+from __future__ import annotations
+
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any

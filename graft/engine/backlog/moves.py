@@ -7,6 +7,8 @@ member has in memory and another has not.
 The engine wakes the run of each section first. Code that changes *another* run must call `wake` itself.
 """
 
+from __future__ import annotations
+
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import islice

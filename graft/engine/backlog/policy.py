@@ -5,6 +5,8 @@ needs to survive a term: a new leader examines the runs in memory, a slice at a 
 an earlier version. After that it examines only the runs that entries have changed.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterable, Iterator
 from itertools import islice, takewhile
 from typing import Final, NamedTuple

@@ -5,6 +5,8 @@ A *counter* is a single row, which is absent at zero. Prefixes are hashes, so th
 in an encrypted store, and fall into separate groups of the overlay.
 """
 
+from __future__ import annotations
+
 import struct
 from hashlib import blake2b
 from typing import Final

@@ -5,6 +5,8 @@ step asks for, or which run ends and has callers, is known only halfway through.
 reader. It returns only replicated data, which keeps `apply` a function of the log.
 """
 
+from __future__ import annotations
+
 import heapq
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple, Protocol

@@ -1,5 +1,7 @@
 """The waits of a run that does nothing else."""
 
+from __future__ import annotations
+
 from typing import Final, NamedTuple
 
 from graft.engine import suspects

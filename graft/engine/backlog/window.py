@@ -1,5 +1,7 @@
 """The front of a queue, which is in memory, and the order in which the rest returns from disk."""
 
+from __future__ import annotations
+
 import heapq
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,5 +1,7 @@
 """The leader's proposals to shelve and wake runs (`graft.engine.backlog.policy`)."""
 
+from __future__ import annotations
+
 import math
 from functools import partial
 

@@ -7,6 +7,8 @@ Nothing is recorded while only `default` is in use, and a blob that has no claim
 `graft.service.maintenance.blob_claims` for the switch to tracking, and for the expiry of claims.
 """
 
+from __future__ import annotations
+
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
 from typing import Any, Final

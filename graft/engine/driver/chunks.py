@@ -4,6 +4,8 @@ Commands can be repeated or reordered on their way to a new leader. So only one 
 batches grow with the load, and an attempt's outcome waits until its chunks are applied.
 """
 
+from __future__ import annotations
+
 from collections import deque
 from collections.abc import Sequence
 from typing import Final

@@ -4,6 +4,8 @@ The member keeps no state for them. An offer travels with its call's assignment,
 `Prediction` of that call's `AttemptSettled`, which the engine checks again (`graft.engine.operations.predictions`).
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 import msgspec

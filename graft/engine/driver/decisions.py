@@ -7,6 +7,8 @@ A step asks for its concurrency key when its decision is applied. So the decisio
 proposed in order: while one of them waits for the thread or for a retry, the later ones wait behind it.
 """
 
+from __future__ import annotations
+
 import math
 from collections import deque
 from collections.abc import Iterator

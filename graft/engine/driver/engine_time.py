@@ -3,6 +3,8 @@
 Engine time advances only while there is a leader, so runs do not time out during an outage. See also `WallTime`.
 """
 
+from __future__ import annotations
+
 import logging
 import math
 from datetime import timedelta

@@ -7,6 +7,8 @@ as it may between an evaluation and its commit: a decision that has become obsol
 Decisions are evaluated one at a time, which bounds the leader's memory.
 """
 
+from __future__ import annotations
+
 import copy
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress

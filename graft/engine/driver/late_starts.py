@@ -4,6 +4,8 @@ The leader keeps assigning attempts to such a member until its lease expires, an
 member cannot tell their age, because its clock may differ from the leader's. So it counts them in a leaky bucket.
 """
 
+from __future__ import annotations
+
 from typing import Final, NamedTuple
 
 from graft.engine.records import Step

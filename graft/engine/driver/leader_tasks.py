@@ -1,5 +1,7 @@
 """Background tasks that run only on the leader."""
 
+from __future__ import annotations
+
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 

@@ -1,5 +1,7 @@
 """Notifications that a member sends to `Host.observers`."""
 
+from __future__ import annotations
+
 from collections.abc import Sequence
 
 from graft.engine import Happened

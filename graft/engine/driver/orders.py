@@ -1,5 +1,7 @@
 """Orders from the orchestrator to its host, which executes them immediately and in sequence."""
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from typing import Any
 

@@ -7,6 +7,8 @@ A heap has the time at which each schedule next needs attention, and the engine 
 neither a change nor an idle poll costs more because there are more schedules.
 """
 
+from __future__ import annotations
+
 import heapq
 import math
 from functools import lru_cache, partial

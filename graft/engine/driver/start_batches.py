@@ -5,6 +5,8 @@ order of all proposals is preserved, and no start ever waits for another. Mergin
 have to delay starts, and to repeat them one by one whenever a batch is rejected or its sender is cancelled.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterator, Sequence
 from functools import partial
 from itertools import groupby

@@ -3,6 +3,8 @@
 The successor gets the params with which its predecessor started, since those of every sender had to match them.
 """
 
+from __future__ import annotations
+
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any

@@ -4,6 +4,8 @@ Only a member sees all such steps, because an async flow names its pools as it r
 after a flow was deployed.
 """
 
+from __future__ import annotations
+
 import logging
 from typing import Final
 

@@ -26,6 +26,8 @@ A run warns when two of its flows wait for one signal at once. Plans are not che
 may end one wait before the other starts.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Sequence
 from typing import Final
 

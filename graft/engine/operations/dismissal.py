@@ -1,5 +1,7 @@
 """Dismissal of a run's notices and of its failure. The latter lasts until the run is reopened."""
 
+from __future__ import annotations
+
 from graft.engine import notices
 from graft.engine.commands import DismissRun
 from graft.engine.registries import aliases

@@ -1,5 +1,7 @@
 """The steps that `--from` or `--only` has left out of a run, which a retry or an upgrade must not start."""
 
+from __future__ import annotations
+
 from collections.abc import Collection, Iterable
 
 from graft.engine.graph import BlockGraph

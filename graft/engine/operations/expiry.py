@@ -15,6 +15,8 @@ Two things remain:
 Events are deleted first, so that expiry can stop anywhere. Templates stay, because histories share them.
 """
 
+from __future__ import annotations
+
 from collections.abc import Sequence
 from typing import Final
 

@@ -12,6 +12,8 @@ Messages that cannot pass stay buffered, where a retry finds them, and a notice 
 moves to the run that accepts it. Either way, each message belongs to one run at a time, so it is read at most once.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 

@@ -11,6 +11,8 @@ A stream row holds a batch of one attempt's chunks, or a reset, under the offset
 and chunks from before a restart expire (`graft.engine.operations.expiry`).
 """
 
+from __future__ import annotations
+
 from collections.abc import Sequence
 from typing import Final
 

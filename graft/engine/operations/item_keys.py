@@ -4,6 +4,8 @@ The map's step stays `ready`, and its run pauses. Whatever ends the pause reques
 reads the choice from `Step.item_keys`. Without one, the run pauses again, so no command can get past the question.
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 from graft.engine.operations import pause_start

@@ -9,6 +9,8 @@ parent. When the parent awaits the child again, the leader finds the grant, and 
 failing (`graft.engine.driver.peer_calls`). A grant names the generations of both runs, so it is used at most once.
 """
 
+from __future__ import annotations
+
 from typing import NamedTuple
 
 import msgspec

@@ -12,6 +12,8 @@ seen every earlier event. A call keeps its suffix for good (`NamedCall.key_suffi
 The suffix comes from the time of the failover. A counter would repeat if one backup were restored twice.
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 from graft.engine import suspects

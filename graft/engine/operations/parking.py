@@ -16,6 +16,8 @@ changed something. Without that, other code only replays the journal as it is.
 `on_error` is not in the plan, so a run follows the code that it has now.
 """
 
+from __future__ import annotations
+
 from collections import Counter
 from collections.abc import Iterable, Iterator
 

@@ -3,6 +3,8 @@
 So any part can pause a run without an import cycle.
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 from graft.engine.records import NONE, Run, close_pause

@@ -4,6 +4,8 @@ A step waits for one *topic* of its peer, so that a reply does not wake the othe
 cannot read results, so waking only makes the step `ready`. The leader then ends it, or has it wait again.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterable
 
 from graft.engine import batches, steps

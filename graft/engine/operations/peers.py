@@ -7,6 +7,8 @@ because an alias was taken or the awaited news has come, nothing is recorded and
 the equal call (`graft.engine.operations.reopen`), so neither repeats the effect.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from functools import lru_cache
 from typing import Final, NamedTuple

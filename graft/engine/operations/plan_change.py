@@ -4,6 +4,8 @@ A scope switches when it continues or is reopened. A finished scope keeps its `S
 readable. Steps keep their ordinals across the switch (`graft.plan.migration`).
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterable
 from typing import Final
 

@@ -4,6 +4,8 @@ A worker has run that activation before the result was committed, on the journal
 journal is not what it assumed, only the result is recorded, and the function is activated as usual.
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 from graft.engine import scopes, steps

@@ -3,6 +3,8 @@
 A wait can go with any scope around it. So the waits of the whole run are listed before the rewind, and again after it.
 """
 
+from __future__ import annotations
+
 from collections import defaultdict
 from collections.abc import Iterator
 from typing import Literal, NamedTuple

@@ -12,6 +12,8 @@ moved: one that has gained a worker or become current. It tries its own release 
 ends, because only outside events make offers.
 """
 
+from __future__ import annotations
+
 from graft.engine import batches, calls, steps
 from graft.engine.commands import MoveRun
 from graft.engine.operations import task_options

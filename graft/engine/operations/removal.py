@@ -4,6 +4,8 @@ One command deletes a run's record and id, and leaves a marker in the `live` tab
 in bounded batches. The driver loads those rows first, so that they can be subtracted from the state hash.
 """
 
+from __future__ import annotations
+
 from collections.abc import Sequence
 
 from graft.engine import notices

@@ -8,6 +8,8 @@ Every async flow counts as a saga. Its history does not show what it will call l
 `finally` is an ordinary call. Pausing at the first call with an `undo` was rejected because it misses those.
 """
 
+from __future__ import annotations
+
 from graft.engine import scopes, suspects
 from graft.engine.operations import answers, pause, pause_start
 from graft.engine.records import Run

@@ -50,6 +50,8 @@ Three kinds of number occur here:
   the position of the event that the function was reacting to.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Collection, Iterable, Mapping, Set
 from typing import NamedTuple
 

@@ -5,6 +5,8 @@ Otherwise a backlog would run new code without the `effect`, the pool or the que
 plans have one node of the same name, which takes any params (`graft.plan.task_runs`), so the step can stay.
 """
 
+from __future__ import annotations
+
 from graft.engine import steps
 from graft.engine.graph import PlanGraph
 from graft.engine.records import NONE, Run, Step

@@ -8,6 +8,8 @@ A step cannot be reset during an attempt, or two would run at once. Such attempt
 until the command is repeated. The switch itself is therefore atomic.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 from typing import Final

@@ -11,6 +11,8 @@ A finished run still *holds* its alias in two cases, and starts are rejected mea
 * Its unread messages are about to pass to the next run (`graft.engine.operations.handover`).
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 from graft.engine import notices

@@ -15,6 +15,8 @@ Triggers have a similar rule (`triggers.is_undeclared`).
 `graft.engine.operations.releases` moves runs between releases.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterable
 from typing import Final
 

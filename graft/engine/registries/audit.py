@@ -5,6 +5,8 @@ entry, which distinguishes expiry from deletion. Only the heads are in memory, a
 hash.
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 import msgspec

@@ -5,6 +5,8 @@ under the unused run number 0. Entries are not held in memory. The driver loads 
 deletes, so that they can be subtracted from the state hash.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterable, Sequence
 from hashlib import blake2b
 from typing import Final

@@ -1,5 +1,7 @@
 """Replicated blob ownership. Claims are rows of the `keys` table, so they use no memory."""
 
+from __future__ import annotations
+
 from graft.engine.commands import ClaimBlobs, ReleaseClaims
 from graft.engine.state import State
 

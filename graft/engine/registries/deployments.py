@@ -8,6 +8,8 @@ A rollback moves the pointer instead of appending a copy, so that repeated rollb
 alternate between two versions.
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 from graft.engine.commands import ActivateVersion, DeployFlow, RemoveDeployment, SetSchedules

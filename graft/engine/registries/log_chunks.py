@@ -1,5 +1,7 @@
 """The records of archived step logs. They are opaque to the engine: see `graft.worker.logs.archive`."""
 
+from __future__ import annotations
+
 from graft.engine.commands import AddLogChunks
 from graft.engine.records import LOG_CHUNK, NONE, id_key, value_key
 from graft.engine.state import State

@@ -9,6 +9,8 @@ A pause belongs to the app, so no release affects it. It stops no clock: a `queu
 wanted, whatever has delayed it.
 """
 
+from __future__ import annotations
+
 from graft.engine import dispatch
 from graft.engine.commands import PauseQueue
 from graft.engine.records import QueuePause

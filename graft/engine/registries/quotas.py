@@ -1,5 +1,7 @@
 """Namespace quotas. Runs are counted here, so that concurrent starts cannot overshoot; the leader measures storage."""
 
+from __future__ import annotations
+
 from graft.engine.commands import SetQuota
 from graft.engine.records import Quota
 from graft.engine.state import State

@@ -1,5 +1,7 @@
 """The receipts of requests that had an idempotency key. Old ones are deleted as new ones arrive, without a timer."""
 
+from __future__ import annotations
+
 from typing import Final
 
 from graft.engine.commands import SaveReceipt

@@ -11,6 +11,8 @@ A dynamic schedule belongs to the program that has created it, so no version of 
 declares a schedule with the same name, that takes effect at the first deployment after the dynamic one is removed.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from typing import Final
 

@@ -9,6 +9,8 @@ the service, so a second entry records its token. Nobody learns of the match bef
 run in between, that one counts.
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 from graft.engine.commands import StartRun

@@ -1,5 +1,7 @@
 """API tokens and browser sessions. Expired ones are deleted when the next one is added, so they need no timer."""
 
+from __future__ import annotations
+
 from typing import Final
 
 from graft.engine.commands import AddToken, RevokeTokens

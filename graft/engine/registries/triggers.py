@@ -8,6 +8,8 @@ A finishing run writes a `Completion` for each trigger that follows its flow, an
 run cannot be removed in between, because the leader still has to read its params and outputs.
 """
 
+from __future__ import annotations
+
 from collections import Counter
 from collections.abc import Callable, Iterable
 from hashlib import blake2b

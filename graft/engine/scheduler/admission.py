@@ -7,6 +7,8 @@ A `queued` run has a root scope and params but no steps, so it has no deadline a
 A delayed run is `queued` too. It competes for its key only when it is due, and is cancelled if that rejects it.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from functools import partial

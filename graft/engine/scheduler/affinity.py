@@ -8,6 +8,8 @@ A spread counts each step in the domain of its latest attempt, until it is queue
 attempts was rejected: three replicas could then run one after the other in the same zone.
 """
 
+from __future__ import annotations
+
 from graft.engine.graph import QueueLine
 from graft.engine.records import NONE, Binding, Constraint, Rules, Scope, Spread, Step
 from graft.engine.scheduler.placement import Eligibility

@@ -12,6 +12,8 @@ compares them. A successor may have other params. It is created only when the st
 `StartRun.follows`, which stored logs rely on.
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 from graft.engine import suspects

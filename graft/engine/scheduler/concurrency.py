@@ -11,6 +11,8 @@ A released key passes to the next waiter in the same log entry but in a separate
 run cannot roll back another.
 """
 
+from __future__ import annotations
+
 from collections import Counter
 from collections.abc import Iterator
 from typing import Final

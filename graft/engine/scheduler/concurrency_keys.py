@@ -1,5 +1,7 @@
 """An index of the holders and waiters of concurrency keys."""
 
+from __future__ import annotations
+
 from graft.engine.backlog import rows
 from graft.engine.backlog.shelf import Shelf
 from graft.engine.records import NONE, Run, Step

@@ -1,5 +1,7 @@
 """The limit on how long the scheduler may keep a step from a free member, given the deadlines that count queueing."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 from typing import Final
 

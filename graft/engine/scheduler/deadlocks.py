@@ -3,6 +3,8 @@
 It only explains a wait. The engine does not break the cycle, since the flow may do so with a timeout.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterator, Set
 from typing import Final, NamedTuple
 

@@ -13,6 +13,8 @@ provided that at least `STARVATION_THRESHOLD` steps were queued or started since
 Service times are sequence numbers stored in the run and flow records. Before `FAIR_RULES`, the queue is FIFO.
 """
 
+from __future__ import annotations
+
 from collections.abc import Generator, Iterable, Iterator, Mapping, Set
 from typing import Final
 

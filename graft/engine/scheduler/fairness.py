@@ -3,6 +3,8 @@
 They are updated only under contention, so a lone run pays nothing.
 """
 
+from __future__ import annotations
+
 from graft.engine.graph import QueueLine
 from graft.engine.records import Flow, Run
 from graft.engine.replay_rules import FAIR_RULES

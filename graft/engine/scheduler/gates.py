@@ -14,6 +14,8 @@ Two designs were rejected. A grant that its owner holds until it starts lets one
 The interval is in wall time, because engine time stands still between two commands on a data directory.
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 import msgspec

@@ -4,6 +4,8 @@ A key may get a slower rate at any time, so its latest start matters for a day, 
 grouped by the day on which they were written. That lets them expire without an index or a timer.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 from functools import partial
 from itertools import islice

@@ -1,5 +1,7 @@
 """The limits of concurrency keys. Each holder or waiter has its own, from its plan."""
 
+from __future__ import annotations
+
 from graft.engine.graph import BlockGraph
 from graft.engine.records import NONE, Step, schedule_key
 from graft.engine.scheduler.concurrency_keys import Owner

@@ -7,6 +7,8 @@ still run there. Reserving immediately was rejected because it would leave machi
 The reservation is stored in the step's record, since it cannot be derived from the queue order.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 
 from graft.engine.graph import QueueLine

@@ -1,5 +1,7 @@
 """A sorted mapping whose updates stay cheap when it holds a whole backlog."""
 
+from __future__ import annotations
+
 from bisect import bisect_left, insort
 from collections.abc import Iterator, KeysView, Set
 from itertools import chain, islice

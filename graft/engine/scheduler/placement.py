@@ -12,6 +12,8 @@ Required affinity rules that waiting alone cannot satisfy are an *obstacle*. A m
 expected back, so it is not one.
 """
 
+from __future__ import annotations
+
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final, NamedTuple
 

@@ -1,5 +1,7 @@
 """Accounting of pool usage and token buckets (see `graft.engine.scheduler.pools`)."""
 
+from __future__ import annotations
+
 from typing import Final
 
 from graft.engine.graph import Uses

@@ -5,6 +5,8 @@ one second's worth of tokens (at least one), and is refilled lazily, without log
 lack only tokens.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterable
 
 from graft.engine.graph import PlanGraph, Uses, pool_name

@@ -1,5 +1,7 @@
 """A set of queues ("lines"), each ordered by position."""
 
+from __future__ import annotations
+
 from collections.abc import Hashable, Iterator
 from itertools import islice
 

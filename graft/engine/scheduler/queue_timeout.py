@@ -6,6 +6,8 @@ backoff, since a step never waits for both.
 A step without one still gives up after its `timeout` while the only members for it cannot start worker hosts.
 """
 
+from __future__ import annotations
+
 from graft.engine import errors
 from graft.engine.limits import step_timeout
 from graft.engine.records import Step

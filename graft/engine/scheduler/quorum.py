@@ -5,6 +5,8 @@ first is back. So once it has lost two members in a row, its line admits no vote
 (`Placement.peek`). The wait is limited, since that voter may never return and the step may be innocent.
 """
 
+from __future__ import annotations
+
 from collections.abc import Collection
 from typing import Final
 

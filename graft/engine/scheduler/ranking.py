@@ -15,6 +15,8 @@ Finished steps are evicted from memory, so sizes are passed along `needs` edges 
 succeeds.
 """
 
+from __future__ import annotations
+
 from collections import Counter
 from collections.abc import Callable
 

@@ -4,6 +4,8 @@ A grant of the key closes it until a `KeyRate` expires, and the interval counts 
 Under later rules there are no such records, and nothing here has an effect.
 """
 
+from __future__ import annotations
+
 import heapq
 from collections.abc import Iterator
 from functools import partial

@@ -3,6 +3,8 @@
 The pool has no record. Its name contains the limit, so nothing has to be declared or removed with the run.
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 from graft.engine.graph import QueueLine

@@ -7,6 +7,8 @@ Two other rules were rejected. If the latest declaration won, as in the pool of 
 the limit of another. If differing declarations were refused, a limit could never be changed one flow at a time.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterable
 from fractions import Fraction
 

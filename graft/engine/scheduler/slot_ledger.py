@@ -1,5 +1,7 @@
 """Accounting of what attempts occupy: slots by node kind, and each member's CPU, memory and custom resources."""
 
+from __future__ import annotations
+
 from collections.abc import Iterable, Mapping
 from typing import Final
 

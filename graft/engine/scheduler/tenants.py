@@ -8,6 +8,8 @@ Serving the least recently served tenant was rejected. It needs a record for eac
 runs would never get a turn in the line of its tasks, because it has always just had one in that of its flow functions.
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 import msgspec

@@ -1,5 +1,7 @@
 """An index of waiting steps, grouped by the outside event that concerns all of them (`graft.engine.batches`)."""
 
+from __future__ import annotations
+
 from itertools import islice
 from typing import Final
 

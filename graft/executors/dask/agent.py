@@ -4,6 +4,8 @@ The first task starts it, as a Trio thread that lives as long as the worker. Eac
 its job has finished, so that Dask's accounting of threads and resources stays correct.
 """
 
+from __future__ import annotations
+
 import asyncio
 import os
 import signal

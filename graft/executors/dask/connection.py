@@ -4,6 +4,8 @@ A restarted scheduler has an empty job store. Every request names the scheduler 
 request that spans a restart fails rather than, say, winning the claim of a job that has already run.
 """
 
+from __future__ import annotations
+
 import asyncio
 import logging
 import pickle

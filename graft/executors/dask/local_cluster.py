@@ -6,6 +6,8 @@ with a key that only its owner can read, and serves no HTTP routes.
 The process holds a file lock for as long as it lives, and publishes its address and key in the contact file.
 """
 
+from __future__ import annotations
+
 import asyncio
 import fcntl
 import json

@@ -4,6 +4,8 @@ A request is `(epoch, method, arguments)`, and a response is `(kind, value)`. Bo
 so Graft's Python version need not match the cluster's. The epoch identifies one life of the scheduler.
 """
 
+from __future__ import annotations
+
 from collections.abc import Mapping
 from typing import Any, Final
 

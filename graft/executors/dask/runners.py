@@ -4,6 +4,8 @@ Starting Python costs more than a short step, so job runners are reused, though 
 supervisor kills them if the worker dies.
 """
 
+from __future__ import annotations
+
 import json
 import os
 import socket

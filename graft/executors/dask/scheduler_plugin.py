@@ -4,6 +4,8 @@ It runs in the scheduler's asyncio loop, so each method that does not await is a
 futures. Tasks carry only a job's key: the command and secrets go to the first worker that calls `start_job`.
 """
 
+from __future__ import annotations
+
 import asyncio
 import contextlib
 import inspect

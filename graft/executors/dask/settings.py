@@ -2,6 +2,8 @@
 
 # ruff: noqa: RUF009  (`setting` returns an attrs field)
 
+from __future__ import annotations
+
 import os
 import re
 from importlib.util import find_spec

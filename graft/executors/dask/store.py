@@ -3,6 +3,8 @@
 Runners reach it through a Unix socket of their worker, so they need neither Dask nor its TLS keys.
 """
 
+from __future__ import annotations
+
 import os
 import socket
 from collections.abc import Callable, Collection

@@ -1,5 +1,7 @@
 """The stored files and large values of an attempt, on either side of a job."""
 
+from __future__ import annotations
+
 import tempfile
 from collections.abc import Mapping
 from pathlib import Path

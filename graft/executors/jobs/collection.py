@@ -1,5 +1,7 @@
 """The conversion of a job's untrusted report into an outcome that is safe to replicate."""
 
+from __future__ import annotations
+
 import os
 import tempfile
 import threading

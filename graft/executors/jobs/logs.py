@@ -1,5 +1,7 @@
 """A job's log: the runner cuts it into numbered chunks of whole lines, and Graft appends them to the step's log."""
 
+from __future__ import annotations
+
 import threading
 from collections.abc import Container
 from contextlib import closing, suppress

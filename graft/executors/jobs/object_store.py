@@ -1,5 +1,7 @@
 """A job store in S3, Google Cloud Storage or Azure. A claim is a conditional write."""
 
+from __future__ import annotations
+
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path

@@ -1,5 +1,7 @@
 """File system helpers for both ends of a job."""
 
+from __future__ import annotations
+
 import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping

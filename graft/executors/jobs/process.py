@@ -1,5 +1,7 @@
 """The entry point of a job runner. `graft.executors.jobs.command` describes its two modes."""
 
+from __future__ import annotations
+
 import json
 import os
 import signal

@@ -7,6 +7,8 @@ Opening a file that a snapshot omits is an error, but a file pattern just matche
 spells out are checked before it runs.
 """
 
+from __future__ import annotations
+
 import ast
 import glob
 import os

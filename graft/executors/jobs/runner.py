@@ -3,6 +3,8 @@
 A job that is terminated or whose step is killed leaves no outcome, because only the engine knows why that happened.
 """
 
+from __future__ import annotations
+
 import os
 import re
 import signal

@@ -1,5 +1,7 @@
 """The separation of an attempt's secrets, which travel in `Job.secrets`, from its request in the store."""
 
+from __future__ import annotations
+
 import re
 from collections.abc import Mapping
 from contextlib import suppress

@@ -4,6 +4,8 @@ Another process may sweep a blob that this one is about to use, and a store may 
 a lost attempt before its step starts, and the blob is uploaded again.
 """
 
+from __future__ import annotations
+
 import hashlib
 import tempfile
 import threading

@@ -1,5 +1,7 @@
 """The choice of a `JobStore` by URL."""
 
+from __future__ import annotations
+
 from importlib import import_module
 from pathlib import Path
 from typing import Final

@@ -1,5 +1,7 @@
 """Graft's side of a job: staging an attempt, following its log and collecting its outcome."""
 
+from __future__ import annotations
+
 import sys
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence

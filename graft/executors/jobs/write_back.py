@@ -4,6 +4,8 @@ A change applies only to the version of the file that the job started with. Anyt
 rejected, because two jobs that append to a file cannot be told from two that replace it.
 """
 
+from __future__ import annotations
+
 import hashlib
 import json
 import os

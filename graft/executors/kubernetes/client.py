@@ -1,5 +1,7 @@
 """A client for the few namespaced Kubernetes resources that the executor uses."""
 
+from __future__ import annotations
+
 import json
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager

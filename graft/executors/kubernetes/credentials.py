@@ -1,5 +1,7 @@
 """Tokens and client certificates of a kubeconfig user, which can rotate while jobs run."""
 
+from __future__ import annotations
+
 import ssl
 import time
 from collections.abc import Mapping

@@ -7,6 +7,8 @@ Cancelling sets the Job's deadline to zero rather than deleting it. The Job cont
 failed Job remains as proof for whichever process polls next. It also blocks a late submission of the same key.
 """
 
+from __future__ import annotations
+
 import os
 from collections import defaultdict
 from collections.abc import AsyncIterator, Collection, Iterator, Mapping

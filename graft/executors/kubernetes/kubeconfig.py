@@ -3,6 +3,8 @@
 The search order and merge rules are those of kubectl. A service account is expressed as the equivalent kubeconfig.
 """
 
+from __future__ import annotations
+
 import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path

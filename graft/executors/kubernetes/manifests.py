@@ -5,6 +5,8 @@ An owner must exist first. The Job is therefore created on hold, with `paralleli
 Secret. (`suspend` would also disable the deadline that cancels a Job, and queue managers reset it.)
 """
 
+from __future__ import annotations
+
 import base64
 import copy
 import math

@@ -2,6 +2,8 @@
 
 # ruff: noqa: RUF009 - `setting` makes attrs fields
 
+from __future__ import annotations
+
 from attrs import frozen
 
 from graft.config.fields import every, matches, setting

@@ -3,6 +3,8 @@
 A job's name is its key. Its directory exists from before submission until clean-up.
 """
 
+from __future__ import annotations
+
 import logging
 import math
 import os

@@ -2,6 +2,8 @@
 
 # ruff: noqa: RUF009  (`setting` returns an attrs field)
 
+from __future__ import annotations
+
 import re
 from collections.abc import Sequence
 from itertools import zip_longest

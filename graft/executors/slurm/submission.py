@@ -5,6 +5,8 @@ finished jobs after a few minutes, so the script records its exit status. Job na
 at once if another job with its key has started.
 """
 
+from __future__ import annotations
+
 import math
 import os
 import shlex

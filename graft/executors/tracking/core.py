@@ -11,6 +11,8 @@ An unreachable engine, a job that it does not list and the exit of a duplicate p
 verdict after `confirm_seconds`. Nothing here is durable: a new worker rebuilds it from the engine and the store.
 """
 
+from __future__ import annotations
+
 import math
 from typing import Final
 

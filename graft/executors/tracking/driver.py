@@ -1,5 +1,7 @@
 """The Trio driver of the tracker core. It makes the core's requests to an executor and a job store."""
 
+from __future__ import annotations
+
 import json
 from collections.abc import AsyncGenerator, Awaitable, Callable, Container, Mapping
 from contextlib import asynccontextmanager

@@ -8,6 +8,8 @@ With an even number of replies the earlier median wins, because starting late is
 time that the cluster has already recorded.
 """
 
+from __future__ import annotations
+
 import logging
 from datetime import timedelta
 from typing import Final

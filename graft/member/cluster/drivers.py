@@ -1,5 +1,7 @@
 """Trio drivers for the lease and submission state machines."""
 
+from __future__ import annotations
+
 import math
 from collections.abc import Callable
 from heapq import heappop, heappush

@@ -14,6 +14,8 @@ point. Promoting first and demoting later was rejected, because an interruption 
 regions.
 """
 
+from __future__ import annotations
+
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from attrs import frozen

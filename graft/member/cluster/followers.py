@@ -1,5 +1,7 @@
 """Follower progress, which only the leader knows and other members query from it."""
 
+from __future__ import annotations
+
 from typing import Final
 
 import msgspec

@@ -7,6 +7,8 @@ A leader cannot tell whether a follower reaches the other voters, and a transfer
 Each attempt therefore doubles the time for which the next target must have been healthy.
 """
 
+from __future__ import annotations
+
 import math
 from collections.abc import Mapping
 from typing import Final

@@ -1,5 +1,7 @@
 """Lease timing parameters."""
 
+from __future__ import annotations
+
 from typing import Final
 
 from attrs import frozen

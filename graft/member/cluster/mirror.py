@@ -6,6 +6,8 @@ this member holds everything acknowledged before the read started. That time is 
 local clock, and stops advancing when the member is cut off.
 """
 
+from __future__ import annotations
+
 import math
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress

@@ -5,6 +5,8 @@ too little: an old blob's majority may have been replaced since. Blobs survive o
 which covers new blobs, and a remaining voter had all blobs under this configuration, which covers the rest.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 

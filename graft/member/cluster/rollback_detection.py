@@ -4,6 +4,8 @@ Only the leader can detect this (`graft.raft.replication.lost_entries`), so it n
 directory as unusable and stops: it has also forgotten its votes, and could elect a leader that lacks committed entries.
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 import msgspec

@@ -5,6 +5,8 @@ callbacks, and they act only through the interfaces below. `graft.member.cluster
 `graft.sim.flow.process` runs the same code on the simulator's event heap.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 

@@ -7,6 +7,8 @@ During an outage, a step waits for its upload, whereas a client is told the caus
 an outage is reported, and ends, even while nothing uses the store.
 """
 
+from __future__ import annotations
+
 import hashlib
 import math
 from collections.abc import Callable, Collection

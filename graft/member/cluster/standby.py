@@ -4,6 +4,8 @@ Standbys push their lag to every member, so a status request never waits for a d
 of the last report.
 """
 
+from __future__ import annotations
+
 import math
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress

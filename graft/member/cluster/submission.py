@@ -6,6 +6,8 @@ once, because every command carries a natural key: a run id, an attempt token or
 The leader timestamps every command, so only its clock matters.
 """
 
+from __future__ import annotations
+
 from collections import deque
 from collections.abc import Callable
 from functools import partial

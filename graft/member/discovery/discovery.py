@@ -1,5 +1,7 @@
 """The discovery loop, which runs a peer source and retries it after a failure."""
 
+from __future__ import annotations
+
 import logging
 import os
 import random

@@ -4,6 +4,8 @@ Addresses come from `getaddrinfo`. It cannot query SRV records, so those use dns
 peers, whereas a failed lookup leaves the known peers unchanged.
 """
 
+from __future__ import annotations
+
 import socket
 from functools import partial
 from typing import Protocol

@@ -9,6 +9,8 @@ Unready pods are included, because no pod is ready during bootstrap. A terminati
 `endpointslices.discovery.k8s.io` in its namespace.
 """
 
+from __future__ import annotations
+
 import json
 import ssl
 from collections.abc import Iterator, Mapping

@@ -7,6 +7,8 @@ zeroconf uses asyncio. Its loop is confined to one Trio task, which is shielded 
 stopping member can withdraw its announcement.
 """
 
+from __future__ import annotations
+
 import hashlib
 import ipaddress
 import logging

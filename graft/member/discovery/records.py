@@ -6,6 +6,8 @@ Reports are only hints: they may include this member, dead members and members o
 identified when it is probed (see `graft.member.server.prober`).
 """
 
+from __future__ import annotations
+
 import os
 from collections.abc import Callable, Iterable, Mapping
 from typing import Protocol

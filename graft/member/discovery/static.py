@@ -1,5 +1,7 @@
 """Discovery from a fixed list: `peers = ["10.0.0.1:7400", "graft-1=10.0.0.2:7400"]`."""
 
+from __future__ import annotations
+
 from collections.abc import Sequence
 
 from attrs import frozen

@@ -1,5 +1,7 @@
 """The in-process, single-member cluster behind `graft run`."""
 
+from __future__ import annotations
+
 import math
 import os
 import tempfile

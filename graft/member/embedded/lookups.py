@@ -7,6 +7,8 @@ An attempt that would have to run is never settled, so nothing that depends on i
 handlers and undos. The run's clock stands still, so that no timeout does that either.
 """
 
+from __future__ import annotations
+
 import os
 import tempfile
 from collections.abc import AsyncIterator, Callable, Sequence

@@ -4,6 +4,8 @@ The socket listens from the start, but gRPC is imported only when the first clie
 every role, so only its owner may open it.
 """
 
+from __future__ import annotations
+
 import os
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable

@@ -1,5 +1,7 @@
 """Call counting for the socket, so that the owner does not exit while it has clients."""
 
+from __future__ import annotations
+
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
 from functools import partial

@@ -1,5 +1,7 @@
 """The gRPC server behind the data directory's socket. It is imported lazily, because gRPC is slow to load."""
 
+from __future__ import annotations
+
 import socket
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing

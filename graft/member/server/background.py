@@ -1,5 +1,7 @@
 """A member's background tasks: tracking peer addresses, announcing itself and logging cluster changes."""
 
+from __future__ import annotations
+
 import math
 from collections.abc import Callable, Iterator, Mapping
 from logging import INFO, WARNING

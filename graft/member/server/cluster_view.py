@@ -1,5 +1,7 @@
 """The prober's view of the running cluster."""
 
+from __future__ import annotations
+
 from typing import Final
 
 from graft.errors import Rejected

@@ -5,6 +5,8 @@
 * `/metrics`: Prometheus metrics.
 """
 
+from __future__ import annotations
+
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager

@@ -1,5 +1,7 @@
 """A member's checks that it can run a plan, so that a typo or a missing setting fails before any step runs."""
 
+from __future__ import annotations
+
 import os
 from collections.abc import Mapping
 from pathlib import Path

@@ -6,6 +6,8 @@ its identity and exits. Raft terms could not do this: a returning quorum needs n
 A fenced log may have entries that the new cluster lacks, so the member rejoins with an empty store.
 """
 
+from __future__ import annotations
+
 import shutil
 from collections.abc import Collection
 from pathlib import Path

@@ -4,6 +4,8 @@ Only the hosts with the member's configured user and environment count. Those of
 steps instead, so they cannot take the member out of service.
 """
 
+from __future__ import annotations
+
 import os
 import subprocess
 import sys

@@ -4,6 +4,8 @@
 run` has no identity until it is first served, when it becomes a single-member cluster.
 """
 
+from __future__ import annotations
+
 import json
 import os
 from collections.abc import Iterable

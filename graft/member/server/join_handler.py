@@ -1,5 +1,7 @@
 """The handler for `Cluster/Join`."""
 
+from __future__ import annotations
+
 from typing import Any
 
 from graft.config.settings import ROLES

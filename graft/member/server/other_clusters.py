@@ -10,6 +10,8 @@ Neither is recorded, unlike fencing (`graft.member.server.fencing`), which would
 A member that has joined only warns, so that nobody can stop it by running another cluster.
 """
 
+from __future__ import annotations
+
 from collections.abc import Awaitable, Callable, Collection
 from logging import WARNING
 from typing import Final

@@ -16,6 +16,8 @@ Settings can differ between members or change during bootstrap. A member persist
 cluster, but cannot found one with different names.
 """
 
+from __future__ import annotations
+
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, Final, NoReturn, Protocol

@@ -1,5 +1,7 @@
 """The steps common to restore, recovery and forced failover: checking the stop time, and counting affected runs."""
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from itertools import chain
 from typing import Final

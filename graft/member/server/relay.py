@@ -4,6 +4,8 @@ The transport has authorized the caller for the method and the namespace, and th
 member, so it is never relayed again.
 """
 
+from __future__ import annotations
+
 from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager
 from functools import partial

@@ -1,5 +1,7 @@
 """Selection and loading of a member's custom transport."""
 
+from __future__ import annotations
+
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from importlib import metadata

@@ -1,5 +1,7 @@
 """The interface from a member to the web front end, which is a higher layer and is therefore passed in."""
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 

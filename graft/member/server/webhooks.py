@@ -5,6 +5,8 @@ on every member. It is valid for that one step only. A request without a valid t
 exists.
 """
 
+from __future__ import annotations
+
 import logging
 import time
 from collections.abc import AsyncIterator

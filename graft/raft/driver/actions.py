@@ -1,5 +1,7 @@
 """Actions that a `Replica` returns to its driver, to be executed immediately and in order."""
 
+from __future__ import annotations
+
 from collections.abc import Callable, Sequence
 from typing import Any
 

@@ -3,6 +3,8 @@
 Applying pauses during a snapshot switch. The snapshot covers the entries already queued, and later ones wait.
 """
 
+from __future__ import annotations
+
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial

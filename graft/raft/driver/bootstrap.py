@@ -1,5 +1,7 @@
 """Initialization of a new member, and recovery of an existing one from its store."""
 
+from __future__ import annotations
+
 from collections.abc import Sequence
 
 import msgspec

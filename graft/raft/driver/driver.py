@@ -7,6 +7,8 @@ task does. Two writer tasks wait for the disk, one for the log and one for the s
 Protocol decisions belong in `graft.raft`, and ordering rules in `replica`.
 """
 
+from __future__ import annotations
+
 import math
 from collections.abc import Callable, Iterable, Sequence
 from contextvars import copy_context

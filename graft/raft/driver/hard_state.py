@@ -1,5 +1,7 @@
 """On-disk encoding of Raft's hard state and log entries."""
 
+from __future__ import annotations
+
 import msgspec
 
 from graft import raft

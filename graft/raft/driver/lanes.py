@@ -13,6 +13,8 @@ and accepts removal requests, but acknowledges nothing. An embedded engine exits
 overtakes entries that wait like this, since it may be what frees their space.
 """
 
+from __future__ import annotations
+
 from collections import deque
 from collections.abc import Callable
 

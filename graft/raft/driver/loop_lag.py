@@ -5,6 +5,8 @@ depose a healthy leader. So a task wakes every `interval`, and each poll first r
 a fraction of the election timeout are normal on a busy machine and are ignored.
 """
 
+from __future__ import annotations
+
 from collections import deque
 from typing import Final
 

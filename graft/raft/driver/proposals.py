@@ -9,6 +9,8 @@ Commands have natural keys, so retrying is safe. A proposal without that callbac
 lost, it waits until this member can propose it again.
 """
 
+from __future__ import annotations
+
 from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Any, Final

@@ -17,6 +17,8 @@ Invariants:
 5. A failed write stops the member, unless the disk is merely full.
 """
 
+from __future__ import annotations
+
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Any, Final

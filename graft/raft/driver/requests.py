@@ -1,5 +1,7 @@
 """Tracking of pending reads and administrative requests."""
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from functools import partial
 from heapq import heappop, heappush

@@ -7,6 +7,8 @@ A snapshot's rows are staged in the store, interleaved with log writes, before i
 The switch is then one small transaction. After a crash the switch may be requested first, and waits for staging.
 """
 
+from __future__ import annotations
+
 from collections import deque
 from collections.abc import Callable, Generator
 from contextlib import closing

@@ -1,5 +1,7 @@
 """The interface between the Raft driver and the replicated state machine."""
 
+from __future__ import annotations
+
 from typing import Any, Protocol
 
 from graft.engine import Change, LazyChange

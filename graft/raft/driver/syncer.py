@@ -5,6 +5,8 @@ inline while the disk is fast. A sudden slow sync then blocks the member once, a
 commits use the storage thread, so that elections and leases are not delayed.
 """
 
+from __future__ import annotations
+
 import threading
 from collections import deque
 from collections.abc import Callable

@@ -4,6 +4,8 @@ The core's flow control bounds both: followers receive a limited window, the lea
 held message is a reply to a received one.
 """
 
+from __future__ import annotations
+
 from collections import deque
 from collections.abc import Iterator
 

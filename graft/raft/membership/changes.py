@@ -1,5 +1,7 @@
 """Planning and validation of membership changes."""
 
+from __future__ import annotations
+
 from collections.abc import Collection, Sequence
 
 from graft.raft import corruption, quorum

@@ -3,6 +3,8 @@
 The latest configuration in the log is effective, whether committed or not (thesis 4.1). Truncation rolls it back.
 """
 
+from __future__ import annotations
+
 import json
 from typing import Any
 

@@ -7,6 +7,8 @@ Single-server changes (thesis 4.1) would save one entry, but they are unsafe bef
 2015 bug) and cannot replace a member without a fragile intermediate configuration.
 """
 
+from __future__ import annotations
+
 from graft.raft import corruption, transfer
 from graft.raft.effects import AnswerRequest, ReportMembership
 from graft.raft.events import MembershipChange, MembershipChangeRequested

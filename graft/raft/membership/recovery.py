@@ -5,6 +5,8 @@ committed, and recovering two members creates two clusters. It therefore needs a
 while a leader is active, and jumps far beyond any term that the lost members may have started.
 """
 
+from __future__ import annotations
+
 from graft.raft import corruption, timing
 from graft.raft.effects import AnswerRequest
 from graft.raft.events import QuorumRecoveryRequested

@@ -8,6 +8,8 @@ The rest is deliberately not logged, or another leader could apply it long after
 steps down responds `deposed`, and repeating the request resumes with the existing learners.
 """
 
+from __future__ import annotations
+
 from collections.abc import Sequence
 
 from graft.raft.effects import AnswerRequest

@@ -3,6 +3,8 @@
 Evicted entries are read back from the store, so a slow state machine costs disk reads rather than memory.
 """
 
+from __future__ import annotations
+
 from graft.raft import corruption
 from graft.raft.effects import ApplyEntries
 from graft.raft.log import OVERHEAD_BYTES

@@ -1,5 +1,7 @@
 """The commit rule (sections 5.3 and 5.4.2)."""
 
+from __future__ import annotations
+
 from graft.raft import corruption, quorum, rounds
 from graft.raft.membership import joint_consensus, versions
 from graft.raft.state import RaftState

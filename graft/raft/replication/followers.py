@@ -1,5 +1,7 @@
 """The members that a leader tracks: the configuration, plus removed members that have yet to be notified."""
 
+from __future__ import annotations
+
 from graft.raft.pending import RemovedMember
 from graft.raft.replication.progress import Progress
 from graft.raft.state import RaftState

@@ -12,6 +12,8 @@ than `MAX_RESEND_BYTES` are resent only if a later heartbeat was answered in tim
 they were lost. Unlike a longer timeout, this suits any bandwidth, and does not postpone the detection of a loss.
 """
 
+from __future__ import annotations
+
 from collections import deque
 from typing import Final, Literal
 

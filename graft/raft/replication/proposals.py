@@ -1,5 +1,7 @@
 """Admission of proposals to the leader's log."""
 
+from __future__ import annotations
+
 from graft.raft.effects import AcceptProposal, RefuseProposal
 from graft.raft.events import Proposed
 from graft.raft.log import OVERHEAD_BYTES

@@ -1,5 +1,7 @@
 """The follower's side of log replication (section 5.3)."""
 
+from __future__ import annotations
+
 from graft.raft import corruption, election, repair
 from graft.raft.membership import configurations, versions
 from graft.raft.messages import AppendEntries, AppendReply, Heartbeat, HeartbeatReply

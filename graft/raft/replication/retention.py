@@ -12,6 +12,8 @@ follower can lag by more than it leaves, so it stops at the first entry that any
 without a hold. Normal retention still bounds the log. Only a forced request ignores the followers.
 """
 
+from __future__ import annotations
+
 from graft.raft import repair
 from graft.raft.effects import PurgeLog
 from graft.raft.events import CompactionRequested

@@ -4,6 +4,8 @@ The leader sends entries in parallel with its own write, and counts itself only 
 deferred to the end of each call, so a batch of proposals becomes one write and one message per follower.
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 from graft.raft import corruption

@@ -1,5 +1,7 @@
 """The follower's side of snapshot transfer: staging chunks and installing the result (section 7)."""
 
+from __future__ import annotations
+
 import zlib
 
 from graft.raft import corruption, election, repair

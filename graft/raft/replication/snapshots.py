@@ -10,6 +10,8 @@ On a slow link or disk, a timeout resends chunks that are still on their way, wh
 therefore doubles the next timeout. Progress does not reset it, because the next chunk will be just as slow.
 """
 
+from __future__ import annotations
+
 import zlib
 from typing import Final
 

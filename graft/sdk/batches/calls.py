@@ -1,5 +1,7 @@
 """The checks of a batch's calls, whose errors name the call's position."""
 
+from __future__ import annotations
+
 from collections.abc import AsyncIterable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace

@@ -1,5 +1,7 @@
 """The entry points `enqueue_many` and `aenqueue_many`."""
 
+from __future__ import annotations
+
 from collections.abc import Awaitable, Iterable, Mapping
 from typing import Any
 

@@ -1,5 +1,7 @@
 """Writing a batch to the outbox, with few statements."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator, Sequence
 from typing import Final
 

@@ -1,5 +1,7 @@
 """The record of what has become of each call of a batch, and the error that reports it."""
 
+from __future__ import annotations
+
 from collections.abc import Sequence
 from typing import Any, Final
 

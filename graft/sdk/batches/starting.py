@@ -1,5 +1,7 @@
 """Starting the calls of a batch outside the function of a flow, by the same routes as one `enqueue`."""
 
+from __future__ import annotations
+
 import secrets
 from functools import partial
 from typing import Any, Final

@@ -1,5 +1,7 @@
 """The choice of the nearest healthy member for direct starts, by the same rules as in `graft.client.link`."""
 
+from __future__ import annotations
+
 import math
 import time
 from collections.abc import Callable

@@ -4,6 +4,8 @@ Each caller writes its own requests. One of them, the reader, waits for the sock
 who sleep. When it leaves, it wakes another to take over (the Leader/Followers pattern).
 """
 
+from __future__ import annotations
+
 import threading
 import time
 from collections import deque

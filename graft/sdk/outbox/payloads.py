@@ -3,6 +3,8 @@
 It has no plan. The relay uses that of its own flow, so rows are small, and cannot make a worker run another command.
 """
 
+from __future__ import annotations
+
 from typing import Any, Final
 
 import msgspec

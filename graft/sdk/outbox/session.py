@@ -1,5 +1,7 @@
 """The outbox's part of a `CallerSession`: starting a batch of rows, and waiting until one has been started."""
 
+from __future__ import annotations
+
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress

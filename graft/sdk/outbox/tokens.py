@@ -4,6 +4,8 @@ A field of the payload was rejected for this, because the relays of earlier rele
 To them, a token is opaque. The mark covers the id, so an id that an operator has put into the row counts as chosen.
 """
 
+from __future__ import annotations
+
 import secrets
 from hashlib import blake2b
 

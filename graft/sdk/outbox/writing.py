@@ -1,5 +1,7 @@
 """The caller's side of the outbox, which validates a start and inserts it without contacting Graft."""
 
+from __future__ import annotations
+
 import time
 from collections.abc import Mapping
 from typing import Any, Final, cast

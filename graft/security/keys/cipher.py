@@ -6,6 +6,8 @@ Nonces count up from a random start in each process. Fully random nonces would l
 system call each.
 """
 
+from __future__ import annotations
+
 import hmac
 import os
 from collections.abc import Callable, Iterator, Mapping

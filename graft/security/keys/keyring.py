@@ -4,6 +4,8 @@ Only the directory's owner writes the file, by atomic replacement. Keys are neve
 it is used, so a crash during a rotation loses nothing. Other processes reload the file when they meet an unknown key.
 """
 
+from __future__ import annotations
+
 import os
 import time
 from pathlib import Path

@@ -4,6 +4,8 @@ A wrapped key is a string of the form `PROVIDER:VERSION:CIPHERTEXT`, as in Vault
 its fingerprint. Sources are read on each use, so a rotation sees a new key without a restart.
 """
 
+from __future__ import annotations
+
 import hmac
 import os
 import subprocess

@@ -1,5 +1,7 @@
 """The names by which Graft recognizes encryption without loading a cipher."""
 
+from __future__ import annotations
+
 from typing import Final
 
 KEYRING_FILE: Final = "keys.json"

@@ -6,6 +6,8 @@
 A chunk's nonce is its number, so reordering is detected. So is truncation, because only the last chunk is short.
 """
 
+from __future__ import annotations
+
 import io
 import os
 from collections.abc import Callable, Iterable, Iterator

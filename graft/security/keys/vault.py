@@ -1,5 +1,7 @@
 """Key wrapping by Vault's transit secrets engine. Calls block, and raise KeyUnavailable."""
 
+from __future__ import annotations
+
 from base64 import b64encode
 from collections.abc import Sequence
 from pathlib import Path

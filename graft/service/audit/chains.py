@@ -5,6 +5,8 @@ each job or request therefore goes to `TRAFFIC`. Everything else stays in `CHANG
 for earlier releases look for it. The caller's role cannot tell the two apart, since an app may connect as an operator.
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 from graft.engine.records import CHANGES, TRAFFIC

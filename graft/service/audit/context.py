@@ -1,5 +1,7 @@
 """The link between an audited request and the commands that start its runs."""
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Final

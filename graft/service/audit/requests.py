@@ -7,6 +7,8 @@ travels in the command that creates the run.
 Records name objects. They omit values and error messages, which may quote values.
 """
 
+from __future__ import annotations
+
 import secrets
 from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping, Sequence
 from contextlib import aclosing, suppress

@@ -1,5 +1,7 @@
 """Auditing of webhook deliveries. Their sender has no identity, and they are authenticated by their handlers."""
 
+from __future__ import annotations
+
 import secrets
 from collections.abc import Awaitable, Callable
 

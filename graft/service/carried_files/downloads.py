@@ -4,6 +4,8 @@ They may hold secrets. So they have their own RPCs, for authors, and a caller ne
 which any viewer could read it.
 """
 
+from __future__ import annotations
+
 import stat
 from typing import Final
 

@@ -4,6 +4,8 @@ An entry keeps all its changes when their contents are released, and those only 
 however many of its entries have been rewritten, and a step that uses a released file parks.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterable, Iterator
 
 import msgspec

@@ -4,6 +4,8 @@ A backup is a point-in-time state plus the artifacts that it references. Artifac
 collection is enough to keep them consistent.
 """
 
+from __future__ import annotations
+
 import os
 import tempfile
 from collections.abc import AsyncGenerator, Collection, Iterator, Mapping

@@ -13,6 +13,8 @@ An encrypted backup is one stream (`graft.security.keys.streams`), which the mas
 copy of the trailer follows, so that a client without the key can report the number of artifacts.
 """
 
+from __future__ import annotations
+
 import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -7,6 +7,8 @@ A file is stored before the log entry that references it, so files touched since
 running attempt are spared. After a clock jump, collection stops until the attempts that were running have finished.
 """
 
+from __future__ import annotations
+
 import math
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress

@@ -7,6 +7,8 @@ Steps tell their run's files from leftovers by ctime, which cannot be restored. 
 ledger, and preserves which files changed after the root's mtime, the time at which a bundle was unpacked.
 """
 
+from __future__ import annotations
+
 import os
 import shutil
 import stat

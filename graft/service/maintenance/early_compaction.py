@@ -7,6 +7,8 @@ therefore does not count toward the quota in the meantime, or replacing a member
 Followers are overruled only if the store might otherwise stop accepting writes.
 """
 
+from __future__ import annotations
+
 import math
 from typing import Final
 

@@ -11,6 +11,8 @@ by the earliest time at which a candidate in each may have finished. It builds t
 A block whose runs are spared is read again once an hour at most, and never if none of them has a generated id.
 """
 
+from __future__ import annotations
+
 import heapq
 import math
 import os

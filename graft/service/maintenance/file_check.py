@@ -1,5 +1,7 @@
 """Verification of stored files against the state, for `graft doctor` and `graft restore --files`."""
 
+from __future__ import annotations
+
 from collections.abc import Mapping
 from contextlib import closing, suppress
 from hashlib import sha256

@@ -3,6 +3,8 @@
 Each file is replaced atomically, and readers accept both forms, so the next start finishes an interrupted rewrite.
 """
 
+from __future__ import annotations
+
 import os
 import shutil
 from contextlib import suppress

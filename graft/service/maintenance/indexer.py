@@ -4,6 +4,8 @@ Runs are indexed shortly after they finish. Any missed because of a crash or a s
 and runs that predate the index are backfilled in batches, newest first.
 """
 
+from __future__ import annotations
+
 import shutil
 from collections.abc import Iterable, Sequence
 from contextlib import suppress

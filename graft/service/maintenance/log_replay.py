@@ -4,6 +4,8 @@ Each entry must reproduce the run's recorded events, and the final state hash mu
 possible until the log is first compacted.
 """
 
+from __future__ import annotations
+
 from attrs import frozen
 
 from graft.engine import Engine

@@ -4,6 +4,8 @@ Like the blob collector, this scans the store. Counters in the engine would slow
 data. The sizes of runs that finished a while ago are cached, so that a scan costs about one row for each of them.
 """
 
+from __future__ import annotations
+
 import time
 from collections.abc import Iterator
 from contextlib import suppress

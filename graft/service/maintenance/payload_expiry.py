@@ -4,6 +4,8 @@ The leader expires the rows, and each member then deletes its own log files. Whi
 expire early: otherwise one run that never ends would stop all others.
 """
 
+from __future__ import annotations
+
 import math
 import os
 from collections.abc import Iterator, Mapping

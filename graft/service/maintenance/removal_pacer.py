@@ -5,6 +5,8 @@ time includes the sweeping of its rows, which is most of the cost. Unlike a star
 slow down, so new runs cut the rest short: otherwise a busy store could fill faster than it is emptied.
 """
 
+from __future__ import annotations
+
 import math
 from collections.abc import Collection
 from typing import Final

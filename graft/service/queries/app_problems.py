@@ -1,5 +1,7 @@
 """The inbox items for the problems that the workers of apps report (`graft.plan.app_problems`)."""
 
+from __future__ import annotations
+
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 

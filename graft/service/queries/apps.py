@@ -1,5 +1,7 @@
 """Views of apps and their releases, from the counts of the census and the lanes."""
 
+from __future__ import annotations
+
 from collections import Counter, defaultdict
 
 from graft.api.deployments import AppView, ReleaseView

@@ -1,5 +1,7 @@
 """A run's artifacts: stored files in step results, and files matched by `artifacts` patterns."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 
 import msgspec

@@ -1,5 +1,7 @@
 """Reads of the audit chains."""
 
+from __future__ import annotations
+
 from typing import cast
 
 from graft.api.access import PAGE_ENTRIES, AuditPage

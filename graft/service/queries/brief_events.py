@@ -4,6 +4,8 @@ If an item succeeded on its first attempt, its `queued` and `running` events are
 one event per log entry.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterator, Sequence
 from operator import attrgetter
 

@@ -4,6 +4,8 @@ A search adds the unfinished ones (`graft.service.queries.unfinished`). Results 
 index is current, stale or missing.
 """
 
+from __future__ import annotations
+
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import ExitStack, closing
 from itertools import islice

@@ -1,5 +1,7 @@
 """The warning about failures that a run's status does not show, because of `fail_fast = false`."""
 
+from __future__ import annotations
+
 from typing import Final
 
 from graft.engine.driver.state.paths import Paths

@@ -1,5 +1,7 @@
 """Conversion of stored deployments and triggers to response records."""
 
+from __future__ import annotations
+
 from collections import Counter
 from collections.abc import Iterable
 from urllib.parse import quote

@@ -10,6 +10,8 @@ A failed run is failing until one of these holds:
 Only dismissals are stored. The rest is derived, so that it also holds for the runs of earlier releases.
 """
 
+from __future__ import annotations
+
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from itertools import islice, zip_longest

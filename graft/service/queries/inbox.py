@@ -1,5 +1,7 @@
 """The steps, runs, schedules and triggers that await user action."""
 
+from __future__ import annotations
+
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice

@@ -4,6 +4,8 @@ Inputs are not stored, because they follow from the plan and earlier results. If
 shows what the step would receive now.
 """
 
+from __future__ import annotations
+
 from functools import partial
 from typing import Any, Final
 

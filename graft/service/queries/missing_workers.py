@@ -1,5 +1,7 @@
 """The reason why no worker of an app can take the steps that wait in a lane, or the runs that wait at a gate."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 from itertools import islice
 from typing import Final

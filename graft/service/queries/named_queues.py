@@ -1,5 +1,7 @@
 """Views of the named queues of apps, from the census, the lanes and the pauses. No waiting run is visited."""
 
+from __future__ import annotations
+
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 

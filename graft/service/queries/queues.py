@@ -1,5 +1,7 @@
 """Views of the flows' queues, from the counts that the engine keeps (`graft.engine.run_counts`)."""
 
+from __future__ import annotations
+
 from collections import Counter, defaultdict
 
 from attrs import evolve

@@ -5,6 +5,8 @@ owner. A run may advance between two reads. Within an epoch its journal only gro
 makes the checking process replay from the start.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterator
 
 import msgspec

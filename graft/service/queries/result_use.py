@@ -1,5 +1,7 @@
 """Whether a step's result matters, for a user who has to supply it."""
 
+from __future__ import annotations
+
 import msgspec
 
 from graft.plan import Block, Node

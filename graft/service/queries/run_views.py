@@ -1,5 +1,7 @@
 """Construction of the run and step views that the CLI and API return."""
 
+from __future__ import annotations
+
 from collections import deque
 from collections.abc import Callable, Container, Generator, Iterable, Iterator, Mapping
 from heapq import merge

@@ -3,6 +3,8 @@
 There may be thousands, and a view is expensive, so the stored records are filtered first.
 """
 
+from __future__ import annotations
+
 import heapq
 import math
 from collections import defaultdict

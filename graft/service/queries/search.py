@@ -4,6 +4,8 @@ The index holds only sets of terms, so it covers start times with nested buckets
 size, and a time range becomes a choice among the few buckets that tile it.
 """
 
+from __future__ import annotations
+
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import UTC, datetime

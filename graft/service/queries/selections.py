@@ -1,5 +1,7 @@
 """The narrowing of a query to the unfinished runs that can match it."""
 
+from __future__ import annotations
+
 from collections.abc import Iterable
 from typing import Final
 

@@ -1,5 +1,7 @@
 """The runs and the steps that one resolution can cover after a forced failover, without naming a step."""
 
+from __future__ import annotations
+
 from collections.abc import Iterable
 
 from graft.engine.driver.state.paths import Paths

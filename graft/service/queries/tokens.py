@@ -1,5 +1,7 @@
 """Views of API tokens and browser sessions."""
 
+from __future__ import annotations
+
 from graft.api.access import TokenView
 from graft.engine.records import Token
 

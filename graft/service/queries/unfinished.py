@@ -1,5 +1,7 @@
 """The search for unfinished runs: in the engine's census, and in the lanes of those that wait on disk."""
 
+from __future__ import annotations
+
 import heapq
 from collections.abc import Iterator
 from itertools import chain, groupby, islice, zip_longest

@@ -5,6 +5,8 @@ deployed triggers. Equal deliveries share an entry, and a sender without the sec
 different ones, so a flood cannot fill the list.
 """
 
+from __future__ import annotations
+
 from typing import Final
 
 from attrs import Factory, define, evolve

@@ -1,5 +1,7 @@
 """File arrival, detected by scanning. Change notifications would miss network file systems and any downtime."""
 
+from __future__ import annotations
+
 import heapq
 import math
 import os

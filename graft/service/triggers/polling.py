@@ -1,5 +1,7 @@
 """Polling of one file or flow trigger."""
 
+from __future__ import annotations
+
 import logging
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress

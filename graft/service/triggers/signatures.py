@@ -7,6 +7,8 @@ The reasons for a rejection never quote the request. They are shown to the flow'
 there being few of them.
 """
 
+from __future__ import annotations
+
 import base64
 import hmac
 import os

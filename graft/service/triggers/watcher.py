@@ -1,5 +1,7 @@
 """The leader's polling of file and flow triggers. Each has its own task, so a hung mount stalls no other."""
 
+from __future__ import annotations
+
 import math
 from contextlib import suppress
 from typing import Final

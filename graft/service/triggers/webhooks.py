@@ -1,5 +1,7 @@
 """Authentication, decoding and identification of webhook deliveries, on the member that receives them."""
 
+from __future__ import annotations
+
 import codecs
 import os
 import zlib

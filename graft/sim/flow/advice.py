@@ -1,5 +1,7 @@
 """Advice (a change that a simulation suggests but no invariant requires), and the symptoms on which it is based."""
 
+from __future__ import annotations
+
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, Literal, NamedTuple
 

@@ -4,6 +4,8 @@ These are its dependents, except for those that handle a missing answer themselv
 second wait, a race, and everything after them. Conditions need no analysis, because the simulation evaluates them.
 """
 
+from __future__ import annotations
+
 from collections import Counter
 from collections.abc import Container, Iterator, Mapping
 from graphlib import TopologicalSorter

@@ -4,6 +4,8 @@ A fault takes time, so another step may win a race, or more signals may arrive. 
 any fault. The state that such a run leaves can only be judged against a run whose flows have seen the same arrivals.
 """
 
+from __future__ import annotations
+
 from collections import Counter
 from collections.abc import Callable
 from functools import partial

@@ -1,5 +1,7 @@
 """Counterexample traces: the events that explain a finding, suggested fixes, and plain-text formatting."""
 
+from __future__ import annotations
+
 import re
 import shlex
 from collections import Counter

@@ -1,5 +1,7 @@
 """Estimates of the limits that are templates, for planning simulations and explaining their results."""
 
+from __future__ import annotations
+
 from collections.abc import Mapping
 from typing import Any
 

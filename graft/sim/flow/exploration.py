@@ -7,6 +7,8 @@ Faults have descriptive names such as `b@12` or `charge:lost_reply`, so a replay
 flow reaches that point.
 """
 
+from __future__ import annotations
+
 from collections.abc import Generator, Iterable, Iterator
 from typing import Final
 

@@ -5,6 +5,8 @@ where they matter however long the flow sleeps, and removing one does not move t
 determines the injection points and steps.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, Protocol
 

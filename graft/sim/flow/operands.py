@@ -1,5 +1,7 @@
 """The values of an invariant's operands, which explain why it is false."""
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 

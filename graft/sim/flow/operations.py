@@ -5,6 +5,8 @@ whether a cancel hits a step. So an operation waits for the events that preceded
 an operation waits for that operation.
 """
 
+from __future__ import annotations
+
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, Literal

@@ -4,6 +4,8 @@ They know which effects occurred, so they always resolve uncertain steps correct
 they only answer approvals and send signals.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final

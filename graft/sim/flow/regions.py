@@ -4,6 +4,8 @@ A forced failover first cuts the standby off while the primary continues, so the
 always knows the runs themselves, because Graft promises nothing about a run whose start was lost.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import cycle
 from typing import Final, Protocol

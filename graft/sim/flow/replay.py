@@ -7,6 +7,8 @@ An edit changes one step's outcome while the others keep theirs. The result flag
 guess: steps whose inputs changed, and steps that never ran in the recording.
 """
 
+from __future__ import annotations
+
 import os
 from collections import Counter
 from collections.abc import Mapping, Sequence

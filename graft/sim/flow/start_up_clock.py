@@ -4,6 +4,8 @@ The rows that they write are compared either with the virtual clock of the tasks
 No clock suits both, so the user chooses.
 """
 
+from __future__ import annotations
+
 import os
 from typing import Final
 

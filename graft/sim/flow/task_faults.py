@@ -4,6 +4,8 @@ A fault-free run lists the effects of each task. Each way to disturb one is a po
 first trial has the seed of that run and no other fault, so it reaches exactly the same effect.
 """
 
+from __future__ import annotations
+
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator

@@ -1,5 +1,7 @@
 """Recording of peer messages and leases for trace diagrams. Sweeps do not record them, so the trial is rerun."""
 
+from __future__ import annotations
+
 from typing import Any, Final
 
 from attrs import define, evolve, frozen

@@ -7,6 +7,8 @@ Interval arithmetic finds the invariants that cannot fail. The analysis is sound
 understand can take any value.
 """
 
+from __future__ import annotations
+
 import math
 from collections.abc import Iterator, Mapping
 from functools import lru_cache

@@ -5,6 +5,8 @@ which are then steered from there. A generated value may be one that the real st
 breaks the run is reported as a gap rather than as a finding.
 """
 
+from __future__ import annotations
+
 import json
 import re
 from collections import deque

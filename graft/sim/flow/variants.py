@@ -1,5 +1,7 @@
 """Variants: alternative mock values that steer a run down another branch, or change the size of a map."""
 
+from __future__ import annotations
+
 from collections.abc import Mapping
 from typing import Any
 

@@ -4,6 +4,8 @@ A trial that has relied on one of these is run again without it. A variable may 
 repeat, so a different outcome is no finding. The extra run contributes nothing else to the report.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Final

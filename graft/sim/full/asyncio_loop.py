@@ -4,6 +4,8 @@ It has no thread: the Trio tasks that wait for it take turns running one iterati
 runs, so their semaphores and locks also need the same loop in every run.
 """
 
+from __future__ import annotations
+
 import asyncio
 import math
 import selectors

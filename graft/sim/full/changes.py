@@ -3,6 +3,8 @@
 A snapshot is taken only while no task runs, because a task may hold a lock. Calls that overlap thus share one change.
 """
 
+from __future__ import annotations
+
 from collections import Counter
 from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import contextmanager

@@ -4,6 +4,8 @@ It is a process of its own because it waits for all its tracees. It starts anew 
 A call at which the command is killed never takes effect. SIGTERM kills the command wherever it is.
 """
 
+from __future__ import annotations
+
 import errno
 import marshal
 import os

@@ -5,6 +5,8 @@ does not occur in all of them, such as a generated id, matches any word. If a pa
 size is compared. If even that differs, only its directory as a whole can be.
 """
 
+from __future__ import annotations
+
 import json
 import re
 from collections import Counter

@@ -5,6 +5,8 @@ show writes when their buffers are flushed, so a crash loses what a real one wou
 DuckDB's methods are wrapped. Whatever else native code does is not seen.
 """
 
+from __future__ import annotations
+
 import builtins
 import fcntl
 import gc

@@ -1,5 +1,7 @@
 """The surroundings of one run's real tasks: their sandbox, HTTP services and state, and a record of their calls."""
 
+from __future__ import annotations
+
 import errno
 import os
 import random

@@ -4,6 +4,8 @@ A call to a fake is no observable effect, so it has no crash point. Finding the 
 line of every task. Instead, a run without faults notes which tasks have used a fake at all, and they become gaps.
 """
 
+from __future__ import annotations
+
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager

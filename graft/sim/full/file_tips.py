@@ -1,5 +1,7 @@
 """The tips about files that steps share with each other or with their flow. A correct flow may get them too."""
 
+from __future__ import annotations
+
 import os
 import re
 from collections.abc import Iterator

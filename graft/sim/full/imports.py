@@ -5,6 +5,8 @@ all imports, below a directory that the command removes at its end. A test runne
 its modules outlive the simulation, and are imported as usual.
 """
 
+from __future__ import annotations
+
 import os
 import signal
 import sys

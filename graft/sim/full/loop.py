@@ -10,6 +10,8 @@ which is much cheaper than a task per message. While an event is due, an iterati
 tasks, so a crash can occur at any await.
 """
 
+from __future__ import annotations
+
 import itertools
 import math
 import threading

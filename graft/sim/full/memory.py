@@ -5,6 +5,8 @@ two steps. Reverting each task's changes when it ends covers all those crashes i
 import would also remove what `setup`, the lifespan and the flow have set, although a new process would set that again.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path

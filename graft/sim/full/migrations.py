@@ -10,6 +10,8 @@ What it leaves in a library, such as an adapter, cannot be seen. So a process wh
 is replaced by one that migrates.
 """
 
+from __future__ import annotations
+
 import gc
 import hashlib
 import marshal

@@ -5,6 +5,8 @@ Mocked steps run outside the process, like worker hosts: they continue while it 
 expires.
 """
 
+from __future__ import annotations
+
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress

@@ -11,6 +11,8 @@ The simulating processes and the supervisor communicate through files in the scr
 each worker process: a *permit* allows an address, and a log for each process lists the connections that were refused.
 """
 
+from __future__ import annotations
+
 import hashlib
 import ipaddress
 import os

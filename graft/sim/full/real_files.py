@@ -1,5 +1,7 @@
 """Detection of changes to real files, where the kernel does not prevent them."""
 
+from __future__ import annotations
+
 import fcntl
 import os
 import stat

@@ -4,6 +4,8 @@ An async function runs on the simulator's Trio or on a virtual asyncio loop, and
 `commands` runs a command.
 """
 
+from __future__ import annotations
+
 import inspect
 import os
 import sys

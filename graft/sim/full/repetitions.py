@@ -4,6 +4,8 @@ The idempotency check exempts a failure that the flow handles, because the handl
 calls the same task again, that is a retry, and more rows or requests than without the failure are duplicates.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterator
 from typing import Final
 

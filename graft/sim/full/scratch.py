@@ -8,6 +8,8 @@ placeholder is replaced by a copy just before Python needs one.
 An overlay mount would need no limit. It needs user namespaces, though, which many distributions and containers forbid.
 """
 
+from __future__ import annotations
+
 import atexit
 import errno
 import math

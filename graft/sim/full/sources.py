@@ -1,5 +1,7 @@
 """The clocks and random numbers of real tasks. They derive from the seed, and differ between attempts."""
 
+from __future__ import annotations
+
 import time
 from collections.abc import Callable
 from typing import Final

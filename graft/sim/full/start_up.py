@@ -7,6 +7,8 @@ A process may copy the result of `migrate` from another one instead: see `migrat
 A test runner's own process does not confine imports. There, the hooks run in the sandbox of each run instead.
 """
 
+from __future__ import annotations
+
 import gc
 import os
 from collections.abc import Callable, Iterator, Sequence

@@ -8,6 +8,8 @@ Landlock confines files. Seccomp alone governs sockets and signals, because Land
 for a port applies to every host. Where seccomp is unavailable, Landlock denies whatever it can instead.
 """
 
+from __future__ import annotations
+
 import errno
 import ipaddress
 import marshal

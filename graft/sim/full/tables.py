@@ -1,5 +1,7 @@
 """Readers of the tables in SQLite and DuckDB databases, and in Parquet and CSV files."""
 
+from __future__ import annotations
+
 import csv
 import io
 import shutil

@@ -4,6 +4,8 @@ Only one thread runs at any moment: the simulator waits while a task runs, and a
 order of events is therefore the same in every replay.
 """
 
+from __future__ import annotations
+
 import threading
 import time
 from collections.abc import Callable

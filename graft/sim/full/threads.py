@@ -4,6 +4,8 @@ A thread's function runs atomically, and its result is delivered later. A disk w
 after an earlier crash it may or may not be present.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from contextvars import copy_context
 from functools import partial

@@ -1,5 +1,7 @@
 """The means to tell the user's code from that of Graft and of libraries."""
 
+from __future__ import annotations
+
 import sys
 import sysconfig
 from collections.abc import Iterator

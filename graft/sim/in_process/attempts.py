@@ -1,5 +1,7 @@
 """Attempts without a worker. The worker's coroutines then never block, so they need no event loop."""
 
+from __future__ import annotations
+
 import math
 from collections.abc import Callable
 from types import SimpleNamespace

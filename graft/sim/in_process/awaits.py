@@ -5,6 +5,8 @@ recorded, and its lines are later looked up in the syntax trees of their files. 
 that has created it, since cleanup may use `gather` or a nursery.
 """
 
+from __future__ import annotations
+
 import ast
 import os
 import sys

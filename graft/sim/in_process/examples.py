@@ -1,5 +1,7 @@
 """Results and exceptions for the mocked tasks of an async flow, which computes with them as Python objects."""
 
+from __future__ import annotations
+
 import inspect
 import os
 import typing

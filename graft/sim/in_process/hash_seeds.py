@@ -4,6 +4,8 @@ A process cannot change its hash seed, so each seed has a subprocess. They are c
 this process: its seed is random, and a test may have patched it. So a finding does not depend on where it is replayed.
 """
 
+from __future__ import annotations
+
 import os
 import pickle
 import subprocess

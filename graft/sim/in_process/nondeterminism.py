@@ -7,6 +7,8 @@ recorded by source line, so that a further replay can vary a single line to find
 Real tasks get the same replacements, with values from their `TaskSources`.
 """
 
+from __future__ import annotations
+
 import ctypes
 import gc
 import os

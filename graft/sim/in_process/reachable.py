@@ -5,6 +5,8 @@ the project's own helpers and classes. The body of a task is not followed, becau
 task that is looked up by a computed name, or that only a library holds, is not found.
 """
 
+from __future__ import annotations
+
 import functools
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -5,6 +5,8 @@ test that simulates on another thread has no limit. Time that the function could
 machine fails no sweep.
 """
 
+from __future__ import annotations
+
 import signal
 import threading
 import time

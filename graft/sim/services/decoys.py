@@ -4,6 +4,8 @@ Removing a variable would break a module that merely reads it, or send it to a d
 a URL of the usual form. It closes each connection, and records that there was one.
 """
 
+from __future__ import annotations
+
 import socket
 import threading
 from collections.abc import Iterator

@@ -19,6 +19,8 @@ no virtual time, and a protocol must never block on the server for something tha
 instead, and calls `Link.wait` in between.
 """
 
+from __future__ import annotations
+
 import os
 import select
 import socket

@@ -1,5 +1,7 @@
 """Server processes that have a private directory, and do not outlive the process that started them."""
 
+from __future__ import annotations
+
 import os
 import pwd
 import signal

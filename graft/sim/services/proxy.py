@@ -7,6 +7,8 @@ on a loopback port for each variable, since not every driver can parse the URL o
 The module `protocol` of each kind of service has a function `open_protocol(link, database)`. See `links`.
 """
 
+from __future__ import annotations
+
 import os
 import socket
 import threading

@@ -8,6 +8,8 @@ raises. So a trace function on the user's frames replaces that error with `Kille
 only for a call that has a fault or has crashed.
 """
 
+from __future__ import annotations
+
 import gc
 import sys
 import threading

@@ -9,6 +9,8 @@ The package of each kind of service has two modules, which are imported only if 
 - `state.open_database(variable, server)` receives that string, and returns a new, empty `Database`.
 """
 
+from __future__ import annotations
+
 import json
 import os
 import re

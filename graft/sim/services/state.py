@@ -1,5 +1,7 @@
 """The interface to the state behind one variable of `[sim.services]`."""
 
+from __future__ import annotations
+
 from typing import Protocol
 
 from graft.sim.full.snapshots import Snapshot

@@ -8,6 +8,8 @@ Usage: watchdog.py DIRECTORY SIGNAL COMMAND...
 The command runs as the owner of the directory. The script exits early if the command does.
 """
 
+from __future__ import annotations
+
 import os
 import shutil
 import signal

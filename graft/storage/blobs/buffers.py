@@ -1,5 +1,7 @@
 """Blobs in memory, for a client that has to work without a writable disk."""
 
+from __future__ import annotations
+
 import hashlib
 import io
 from collections.abc import Iterable, Iterator

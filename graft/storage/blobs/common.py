@@ -1,5 +1,7 @@
 """Helpers shared by the artifact stores."""
 
+from __future__ import annotations
+
 import threading
 from collections.abc import Collection
 from typing import Final

@@ -1,5 +1,7 @@
 """Encrypted blobs, in the format of `graft.security.keys.streams`. A blob's name is the hash of its plaintext."""
 
+from __future__ import annotations
+
 import io
 import os
 from collections.abc import Callable, Iterator

@@ -1,5 +1,7 @@
 """An in-memory artifact store for tests and simulations."""
 
+from __future__ import annotations
+
 import hashlib
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator

@@ -1,5 +1,7 @@
 """The blobs of values: codec payloads (`graft.values.payloads`) and spilled JSON (`graft.plan.spilled`)."""
 
+from __future__ import annotations
+
 import hashlib
 from typing import Any, BinaryIO, cast
 

@@ -1,5 +1,7 @@
 """One HTTP connection, handled by Hypercorn. This is the only module that depends on Hypercorn's internals."""
 
+from __future__ import annotations
+
 import logging
 import ssl
 from functools import cache, partial

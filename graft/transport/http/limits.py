@@ -1,5 +1,7 @@
 """The limits of an HTTP listener."""
 
+from __future__ import annotations
+
 from typing import Final
 
 from attrs import frozen

@@ -1,5 +1,7 @@
 """The read-only endpoints that a platform polls, such as `/livez` and `/readyz`."""
 
+from __future__ import annotations
+
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from http import HTTPStatus
 

@@ -4,6 +4,8 @@ The body is read before the application starts. A slow upload therefore holds no
 response, such as a 401, is not lost to the reset that closing a socket with unread data causes.
 """
 
+from __future__ import annotations
+
 import logging
 from http import HTTPStatus
 

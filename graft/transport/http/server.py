@@ -4,6 +4,8 @@
 reading blocks its shutdown. Binding is separate from serving, so that an application can be told its own address.
 """
 
+from __future__ import annotations
+
 import ssl
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager

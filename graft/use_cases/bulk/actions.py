@@ -1,5 +1,7 @@
 """The actions that apply to many runs: which runs each takes, and what it does to one of them."""
 
+from __future__ import annotations
+
 from shlex import quote
 from typing import Final
 

@@ -12,6 +12,8 @@ The engine refuses to retry a run whose concurrency key is held. Such runs form 
 first of a line is tried again, once the holder has finished.
 """
 
+from __future__ import annotations
+
 import re
 from collections import Counter, defaultdict, deque
 from collections.abc import Awaitable, Callable, Sequence

@@ -3,6 +3,8 @@
 Candidates come from the deployments, the listed queues, and one page each of the newest runs and the newest failures.
 """
 
+from __future__ import annotations
+
 from collections.abc import Sequence
 from typing import Final
 

@@ -1,5 +1,7 @@
 """`graft upgrade --all`: the upgrade of many runs, each of which is accepted or refused independently."""
 
+from __future__ import annotations
+
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 

@@ -4,6 +4,8 @@ An export is a sequence of JSON lines: the entries of each chain, and then a che
 checkpoint omits a chain that older releases lack while it is empty, so their exports have the same format.
 """
 
+from __future__ import annotations
+
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from typing import Any, Final
 

@@ -1,5 +1,7 @@
 """Preview of the last step of a rolling upgrade: raising the cluster version."""
 
+from __future__ import annotations
+
 from collections.abc import Sequence
 from typing import Any
 

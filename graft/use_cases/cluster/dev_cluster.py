@@ -1,5 +1,7 @@
 """A local multi-process cluster for development (`graft dev`)."""
 
+from __future__ import annotations
+
 import json
 import os
 import shlex

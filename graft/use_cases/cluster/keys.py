@@ -3,6 +3,8 @@
 Members cannot relay these calls, since a member's certificate does not have an operator's role.
 """
 
+from __future__ import annotations
+
 from contextlib import AsyncExitStack
 from pathlib import Path
 

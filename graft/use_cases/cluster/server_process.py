@@ -1,5 +1,7 @@
 """The `graft serve` process: logging, signal handling and shutdown."""
 
+from __future__ import annotations
+
 import errno
 import logging
 import os

@@ -4,6 +4,8 @@ Its command line is `python -m graft.use_cases.connections.daemon DIRECTORY LOCK
 descriptor whose lock prevents other commands from spawning a second daemon during start-up.
 """
 
+from __future__ import annotations
+
 import os
 import sys
 import time

@@ -1,5 +1,7 @@
 """A client of a data directory for callers that cannot simply be repeated when its owner exits."""
 
+from __future__ import annotations
+
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path

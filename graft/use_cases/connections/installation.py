@@ -1,5 +1,7 @@
 """Detection of a release that has deleted or replaced the environment from which this process runs."""
 
+from __future__ import annotations
+
 import os
 from typing import Final
 

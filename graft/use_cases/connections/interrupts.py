@@ -11,6 +11,8 @@ Signals within `BOUNCE_SECONDS` of each other count as one, because wrappers suc
 signals that were already delivered to the process group.
 """
 
+from __future__ import annotations
+
 import os
 import signal
 import time

@@ -1,5 +1,7 @@
 """The client of a server, which does not let a local run move to the server's environment by accident."""
 
+from __future__ import annotations
+
 from graft.api.operations import CONTINUING, Operation, operation_name
 from graft.api.protocol import Service
 from graft.client import Client

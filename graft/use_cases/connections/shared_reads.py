@@ -1,5 +1,7 @@
 """Concurrent reads of a data directory from an event loop, while its owners come and go."""
 
+from __future__ import annotations
+
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path

@@ -8,6 +8,8 @@ Older processes compete for the directory. They cannot spawn a daemon while the 
 poll the directory's lock, the successor waits for it in the kernel.
 """
 
+from __future__ import annotations
+
 import os
 import re
 import signal

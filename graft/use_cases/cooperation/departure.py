@@ -3,6 +3,8 @@
 It stays for the run that it was asked to follow, but not for the runs that this has started: one may loop forever.
 """
 
+from __future__ import annotations
+
 import math
 from collections import defaultdict
 from collections.abc import Callable, Iterator

@@ -3,6 +3,8 @@
 A run records only its starter, so its descendants are found by following the starters of unfinished runs.
 """
 
+from __future__ import annotations
+
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Sequence
 from contextlib import aclosing

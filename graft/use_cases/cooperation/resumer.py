@@ -5,6 +5,8 @@ environment of the flow's run, with the same checks. It cannot be left to the co
 may be none, and since a signal's step finishes at once.
 """
 
+from __future__ import annotations
+
 from collections.abc import Awaitable, Callable
 from typing import NoReturn
 

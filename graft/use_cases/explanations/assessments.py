@@ -1,5 +1,7 @@
 """Anomalies and time estimates, as an optional addition to the view of a run."""
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from typing import Any
 

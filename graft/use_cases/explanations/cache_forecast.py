@@ -1,5 +1,7 @@
 """A prediction of the cached results that a run would reuse (see `graft.member.embedded.lookups`)."""
 
+from __future__ import annotations
+
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress

@@ -3,6 +3,8 @@
 Causes are derived from a view of the run and the step's history. Each has a stable code and a one-line message.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from shlex import quote
 from typing import Final

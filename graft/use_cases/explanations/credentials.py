@@ -1,5 +1,7 @@
 """Heuristic removal of credentials that a flow does not declare as secrets, such as the token from a login step."""
 
+from __future__ import annotations
+
 import re
 from collections.abc import Callable
 from typing import Any, Final

@@ -5,6 +5,8 @@ groups, maps, loops and sub-flows. The links partition the run's duration. `graf
 breaks each link down by activity.
 """
 
+from __future__ import annotations
+
 from collections.abc import Sequence
 
 from attrs import frozen

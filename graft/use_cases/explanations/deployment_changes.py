@@ -1,5 +1,7 @@
 """The files of a deployed flow's versions, and comparison of two versions."""
 
+from __future__ import annotations
+
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import aclosing
 from typing import Any, Final, Literal

@@ -1,5 +1,7 @@
 """Explanations of a run or a step, as reported by `graft explain`."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Any, Final

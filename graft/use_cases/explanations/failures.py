@@ -1,5 +1,7 @@
 """The errors of a run: those that failed it and those that it tolerated, and the steps that were undone."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 
 from graft.api.json_records import walk_steps

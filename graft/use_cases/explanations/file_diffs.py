@@ -1,5 +1,7 @@
 """The line-by-line difference of a file between two deployed versions."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator, Sequence
 from difflib import SequenceMatcher
 from itertools import islice, takewhile

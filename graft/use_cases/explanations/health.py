@@ -1,5 +1,7 @@
 """The flows that are deployed, scheduled or recently run, and detection of failures, broken triggers and late runs."""
 
+from __future__ import annotations
+
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import aclosing

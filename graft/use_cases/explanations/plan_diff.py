@@ -3,6 +3,8 @@
 Plan records are flattened by reflection (`retry.attempts`, `env.ORDER_ID`), so new fields need no changes here.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterator, Mapping
 from typing import Any, Literal
 

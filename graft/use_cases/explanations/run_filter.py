@@ -1,5 +1,7 @@
 """Filters and sort orders for runs. A filter is a flow-language expression over their fields, as in `--where EXPR`."""
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, Literal
 

@@ -3,6 +3,8 @@
 This module does not import Trio, which read-only commands avoid.
 """
 
+from __future__ import annotations
+
 from collections import deque
 from collections.abc import Iterable, Sequence
 from contextlib import aclosing, suppress

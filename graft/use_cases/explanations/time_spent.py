@@ -1,5 +1,7 @@
 """A breakdown of the critical path by activity, derived from the run's history."""
 
+from __future__ import annotations
+
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from typing import Final

@@ -1,5 +1,7 @@
 """The check that a cluster declares the `cluster.` pools which a plan uses."""
 
+from __future__ import annotations
+
 from collections.abc import Iterable, Iterator
 
 from graft.api.protocol import Service

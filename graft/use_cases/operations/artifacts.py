@@ -1,5 +1,7 @@
 """Selecting and downloading the artifacts of a run."""
 
+from __future__ import annotations
+
 import os
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing, suppress

@@ -5,6 +5,8 @@ Nothing could correct it either. So the service delivers it, and only `graft` an
 misspelled: their user can send the message again.
 """
 
+from __future__ import annotations
+
 from contextlib import suppress
 from typing import Any, NamedTuple
 

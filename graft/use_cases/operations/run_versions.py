@@ -4,6 +4,8 @@ A run does not record a version number, because a start by name is an ordinary `
 with the same plan and files. That also holds after an upgrade, and for the runs of earlier releases.
 """
 
+from __future__ import annotations
+
 from contextlib import suppress
 
 from attrs import frozen

@@ -13,6 +13,8 @@ Two kinds of difference make no step stale:
   one.
 """
 
+from __future__ import annotations
+
 import os
 from collections import defaultdict
 from collections.abc import Callable, Iterator

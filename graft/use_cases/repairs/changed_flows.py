@@ -3,6 +3,8 @@
 A retry stops if they have changed a step that it is meant to repair. It reports any other edit.
 """
 
+from __future__ import annotations
+
 import ast
 import os
 from collections.abc import Callable, Iterator

@@ -3,6 +3,8 @@
 A result can be reused only if the node that produced it is unchanged.
 """
 
+from __future__ import annotations
+
 import hashlib
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress

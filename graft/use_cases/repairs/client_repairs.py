@@ -3,6 +3,8 @@
 A caller of an app must not import the engine or the worker, so the check is loaded only for a run that needs it.
 """
 
+from __future__ import annotations
+
 from contextlib import suppress
 
 from attrs import evolve

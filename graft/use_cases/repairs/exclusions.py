@@ -1,5 +1,7 @@
 """The rules of `graft.plan.partial_runs`, applied to the view of a run."""
 
+from __future__ import annotations
+
 from graft.api.runs import RunView
 from graft.plan import Plan
 from graft.plan.flow_paths import inherit_flow_paths

@@ -3,6 +3,8 @@
 The check and the upgrade submit the same `Upgrade` as `graft upgrade`, so its rules and permissions apply to both.
 """
 
+from __future__ import annotations
+
 from typing import Literal
 
 from attrs import evolve, frozen

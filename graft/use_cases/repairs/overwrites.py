@@ -4,6 +4,8 @@ For runs that take turns, the evidence is the list of the files that each has le
 For runs that overlap, there are only their footprints.
 """
 
+from __future__ import annotations
+
 import os
 from collections.abc import Callable, Collection
 from contextlib import suppress

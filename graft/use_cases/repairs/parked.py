@@ -1,5 +1,7 @@
 """The steps of an unfinished run that wait for a retry. Callers need them too, so this imports no engine."""
 
+from __future__ import annotations
+
 from graft.api.json_records import walk_steps
 from graft.api.runs import RunView, StepView
 from graft.reasons import parse_reason

@@ -9,6 +9,8 @@ A retry on another version is one `Upgrade`, which reopens a finished run as a r
 `--from` and `--only` start a new run, so their plan is a `Selection`, with the same stale steps and confirmation.
 """
 
+from __future__ import annotations
+
 from pathlib import Path
 from tempfile import TemporaryDirectory, mkdtemp
 

@@ -6,6 +6,8 @@ A run started with `--from` or `--only` excludes nodes without evaluating them. 
 the newest older run that evaluated it skipped it, and nothing that affects this decision has changed since.
 """
 
+from __future__ import annotations
+
 import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress

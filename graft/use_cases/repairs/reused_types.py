@@ -4,6 +4,8 @@ The worker checks a result against the expressions of the plan that it runs (`gr
 `--from`, `--only` and `graft upgrade` pass the stored result to another plan, when its Python type is no longer known.
 """
 
+from __future__ import annotations
+
 from collections.abc import Collection
 from contextlib import suppress
 from functools import partial

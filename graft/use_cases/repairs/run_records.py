@@ -4,6 +4,8 @@ A run that `--from` or `--only` starts *inherits* the records of the steps that 
 their ancestors. It can therefore be checked, retried and reused in turn, even after its source has been removed.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path

@@ -10,6 +10,8 @@ NODE is a top-level node, because groups, sub-flows and maps run as a whole. The
 An undone result is never reused: `--from` reruns its step and the dependents, and `--only` is rejected.
 """
 
+from __future__ import annotations
+
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path

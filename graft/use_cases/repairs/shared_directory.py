@@ -4,6 +4,8 @@ The runs of a backfill often pass data through a file of a fixed name. If only a
 shows that a later day has replaced it. All that Graft knows is that the same step has run there again.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from graft.api.json_records import walk_steps

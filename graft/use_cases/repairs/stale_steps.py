@@ -13,6 +13,8 @@ An upgrade also reruns an ordinary command whose script has changed, since that 
 may be harmless, such as a deleted log, follows the same rules, except that it stops nothing.
 """
 
+from __future__ import annotations
+
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from enum import IntEnum

@@ -1,5 +1,7 @@
 """The `once` steps without a check that a retry of a finished run would stop at or repeat."""
 
+from __future__ import annotations
+
 from shlex import quote
 from typing import NamedTuple
 

@@ -6,6 +6,8 @@ shows only in the timestamp of its directory. For a cached function, the cache a
 was seen to use.
 """
 
+from __future__ import annotations
+
 import math
 import os
 import re

@@ -5,6 +5,8 @@ as `pa$word` stays intact: `$NAME` is a reference only if the same file defines 
 in front of a reference.
 """
 
+from __future__ import annotations
+
 import io
 import os
 import re

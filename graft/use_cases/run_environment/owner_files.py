@@ -5,6 +5,8 @@ CI job would pass on the files of another. Replicas of one image have different 
 they only get a warning. Process ids and /proc are of no use, since containers do not share them.
 """
 
+from __future__ import annotations
+
 import os
 from collections.abc import Callable, Sequence
 from pathlib import Path

@@ -4,6 +4,8 @@ Unless a run is bundled, its Python steps work in the directory that it was star
 the flow's. Programs rely on both, so neither can change.
 """
 
+from __future__ import annotations
+
 import os
 from collections.abc import Callable, Iterator
 from pathlib import Path

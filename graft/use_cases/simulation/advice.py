@@ -4,6 +4,8 @@ Hints about Python flows are rewritten in Python syntax. The simulator sees only
 TOML. Hints contain placeholders such as `…`, which rules out a TOML parser.
 """
 
+from __future__ import annotations
+
 import linecache
 import os
 import re

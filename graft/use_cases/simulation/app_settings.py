@@ -3,6 +3,8 @@
 They can be read without importing the app, so its servers can start first.
 """
 
+from __future__ import annotations
+
 import os
 from collections.abc import Collection, Mapping
 from functools import partial

@@ -4,6 +4,8 @@ Only an import tells whether a variable holds an app, and which flows that has. 
 happens in a subprocess that is protected as a simulation would be.
 """
 
+from __future__ import annotations
+
 import json
 import os
 import subprocess

@@ -9,6 +9,8 @@ its own databases and scratch directory, so nothing that it has half done remain
 simulation, and the processes of `--jobs` inherit it.
 """
 
+from __future__ import annotations
+
 import os
 from collections.abc import Iterator, Sequence, Set
 from contextlib import ExitStack, closing, contextmanager, suppress

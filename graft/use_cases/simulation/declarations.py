@@ -8,6 +8,8 @@ The compiled flow has the last word: the driver restarts if it has unexpected re
 unexpected services.
 """
 
+from __future__ import annotations
+
 import json
 import os
 import re

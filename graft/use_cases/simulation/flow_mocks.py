@@ -4,6 +4,8 @@ The block of a mocked flow keeps its name, params and limits, and runs another a
 that only awaits a task with the flow's signature. That task is then mocked like any other.
 """
 
+from __future__ import annotations
+
 import inspect
 from collections.abc import Callable
 from typing import Any, get_origin

@@ -1,5 +1,7 @@
 """Loading and running the cases in `*.flowtest.toml` files."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path

@@ -4,6 +4,8 @@ They import the flow's modules, which may connect or even migrate. Most modules 
 installed server. So a flow is first loaded with decoys, and again with disposable servers only if that was not enough.
 """
 
+from __future__ import annotations
+
 import os
 import tempfile
 from collections.abc import Callable, Iterator, Set

@@ -1,5 +1,7 @@
 """The surroundings of real tasks in `play`: the lifespan, the app's `around_step`, and one asyncio loop."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from contextvars import copy_context

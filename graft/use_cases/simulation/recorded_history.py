@@ -4,6 +4,8 @@ The engine deletes a step's result when a retry or an upgrade reruns it. A repla
 generations, and uses only the events since each step last started.
 """
 
+from __future__ import annotations
+
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain, groupby, pairwise, takewhile

@@ -3,6 +3,8 @@
 Secrets are removed on extraction rather than on saving, so a run and its file give identical simulations.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Annotated, Any, Final, Literal

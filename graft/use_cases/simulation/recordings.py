@@ -3,6 +3,8 @@
 A recording covers one generation, with each step's final outcome (see `graft.use_cases.simulation.recorded_history`).
 """
 
+from __future__ import annotations
+
 from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -1,5 +1,7 @@
 """Comparison of a replay with the recorded run."""
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 

@@ -1,5 +1,7 @@
 """Parsing and validation of `graft replay --edit STEP=OUTCOME`."""
 
+from __future__ import annotations
+
 import re
 from collections.abc import Callable
 from typing import Any, Final

@@ -1,5 +1,7 @@
 """Reading `[sim.services]` from a flow's source, without running it."""
 
+from __future__ import annotations
+
 import ast
 from collections.abc import Mapping
 from pathlib import Path

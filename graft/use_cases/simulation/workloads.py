@@ -3,6 +3,8 @@
 The format is JSON Lines. Each line is a plan or a run, and a plan precedes its first run.
 """
 
+from __future__ import annotations
+
 from collections import Counter
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
 from pathlib import Path

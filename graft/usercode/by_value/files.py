@@ -1,5 +1,7 @@
 """The files of tasks that travel by value: a line of JSON, followed by a pickle. Nothing here unpickles."""
 
+from __future__ import annotations
+
 import os
 import re
 from pathlib import Path

@@ -1,5 +1,7 @@
 """Which of the caller's objects a worker can import, and what their code refers to."""
 
+from __future__ import annotations
+
 import dis
 import os
 import sys

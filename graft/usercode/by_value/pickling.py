@@ -4,6 +4,8 @@ This extends cloudpickle's private reducers. Its public interface can neither se
 state, nor produce the same bytes in two processes. The tests cover each extension.
 """
 
+from __future__ import annotations
+
 import dataclasses
 import functools
 import hashlib

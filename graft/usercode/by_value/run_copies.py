@@ -1,5 +1,7 @@
 """A separate copy of a by-value task for each run, so that no run sees what another did to its variables."""
 
+from __future__ import annotations
+
 import gc
 import sys
 import threading

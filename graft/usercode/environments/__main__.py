@@ -1,5 +1,7 @@
 """Selection of an environment in another interpreter: a `Declaration` on stdin, a `Response` on stdout, as JSON."""
 
+from __future__ import annotations
+
 import sys
 
 import msgspec

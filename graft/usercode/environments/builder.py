@@ -5,6 +5,8 @@ borrowed from this interpreter if the Python versions match, and installed other
 environment is only referenced, by a `.pth` file.
 """
 
+from __future__ import annotations
+
 import json
 import os
 import re

@@ -1,5 +1,7 @@
 """Discovery of what a flow needs: its header, or else the lock file or virtual environment of its project."""
 
+from __future__ import annotations
+
 import os
 from collections.abc import Iterator, Mapping
 from pathlib import Path

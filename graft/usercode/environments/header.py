@@ -1,5 +1,7 @@
 """Inline script metadata (PEP 723), in Python and TOML flows alike."""
 
+from __future__ import annotations
+
 import re
 from itertools import takewhile
 from pathlib import Path

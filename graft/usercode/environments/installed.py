@@ -1,5 +1,7 @@
 """Comparison of installed packages with requirements. It reads metadata, and starts no interpreter."""
 
+from __future__ import annotations
+
 import os
 import re
 import sys

@@ -4,6 +4,8 @@ A failed build is an error, and so is a script header that cannot be satisfied. 
 not need its packages, so where nothing can be built, it uses this interpreter with a warning.
 """
 
+from __future__ import annotations
+
 import os
 import shutil
 import sys

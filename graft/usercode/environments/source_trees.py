@@ -1,5 +1,7 @@
 """The working trees that a flow can import from, besides its own directory. Graft's own checkout does not count."""
 
+from __future__ import annotations
+
 import json
 import os
 from collections.abc import Iterable, Iterator

@@ -4,6 +4,8 @@ A virtual environment cannot be renamed, so it is built in place under `KEY.lock
 file. Every interpreter that runs in it holds a shared lock on that file, which protects it from removal.
 """
 
+from __future__ import annotations
+
 import fcntl
 import os
 import shutil

@@ -4,6 +4,8 @@ uv cannot find them itself, because Graft builds environments in its cache. With
 would be looked up in the public index.
 """
 
+from __future__ import annotations
+
 import os
 import re
 from contextlib import suppress

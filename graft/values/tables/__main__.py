@@ -1,5 +1,7 @@
 """The converter process. It runs the jobs that arrive on standard input, until that is closed."""
 
+from __future__ import annotations
+
 import base64
 import io
 import os

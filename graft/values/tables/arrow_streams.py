@@ -6,6 +6,8 @@ untouched anonymous mapping that is as large as the payload. The address of a bu
 the payload, from which the rows of a window are then copied.
 """
 
+from __future__ import annotations
+
 import io
 import mmap
 from functools import cache

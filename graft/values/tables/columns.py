@@ -1,5 +1,7 @@
 """The columns of a window, independent of the library that stored them, and the forms of their cells."""
 
+from __future__ import annotations
+
 import base64
 import json
 import math

@@ -1,5 +1,7 @@
 """Windows of numpy's arrays. The first dimension gives the rows, and the others or the fields give the columns."""
 
+from __future__ import annotations
+
 import math
 from decimal import Decimal
 from functools import partial

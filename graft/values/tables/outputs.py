@@ -1,5 +1,7 @@
 """The preview of a stored table, and its conversion to CSV, JSON and Parquet."""
 
+from __future__ import annotations
+
 import math
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence

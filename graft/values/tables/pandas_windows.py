@@ -1,5 +1,7 @@
 """Windows of pandas' objects. Row labels become leading columns, unless they only number the rows."""
 
+from __future__ import annotations
+
 from functools import partial
 from typing import Any
 

@@ -1,5 +1,7 @@
 """Random access to a payload, and a decoder for its cells that runs no user code."""
 
+from __future__ import annotations
+
 import io
 import math
 from collections.abc import Callable

@@ -1,5 +1,7 @@
 """Windows of polars' frames on a server without pyarrow. polars reads a whole stream, so only a small one works."""
 
+from __future__ import annotations
+
 import io
 from functools import partial
 from typing import Any

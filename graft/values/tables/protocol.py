@@ -4,6 +4,8 @@ Each message is a `HEADER` and a payload. The parent sends a `JOB`. The converte
 then `DONE` or `FAILED`. In between it sends `READ` messages, and the parent responds to each with `CONTENT`.
 """
 
+from __future__ import annotations
+
 import struct
 from typing import Any, Final, Literal
 

@@ -1,5 +1,7 @@
 """Windows of the values that are stored as an Arrow stream: those of pyarrow and of polars."""
 
+from __future__ import annotations
+
 from functools import partial
 from typing import Any
 

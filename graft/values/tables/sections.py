@@ -1,5 +1,7 @@
 """Windows of the payloads that `graft.values.sections` writes."""
 
+from __future__ import annotations
+
 import codecs
 import json
 import math

@@ -1,5 +1,7 @@
 """The interface between the gate and the credentials that a server accepts."""
 
+from __future__ import annotations
+
 import hmac
 from collections.abc import Awaitable, Callable
 from typing import Protocol

@@ -4,6 +4,8 @@ A link is a credential, and stopping the process is the only way to revoke it. S
 this page explains that instead. It stands alone, because the UI's assets are served only under a valid link.
 """
 
+from __future__ import annotations
+
 from base64 import b64encode
 from hashlib import sha256
 from typing import Final

@@ -1,5 +1,7 @@
 """The middleware that every request passes: Host, Origin and CSRF checks, authentication, rate limits and headers."""
 
+from __future__ import annotations
+
 from functools import partial
 from typing import Final
 

@@ -5,6 +5,8 @@ to every port of a host, so it is scoped to a second prefix: a server that anoth
 even if that user has the shared link.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterable
 from secrets import token_urlsafe
 from typing import Final

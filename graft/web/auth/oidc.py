@@ -9,6 +9,8 @@ document. By default, a login therefore omits it if it is unlisted. If that yiel
 repeated with the scope, and if the provider refuses that, once more without.
 """
 
+from __future__ import annotations
+
 import json
 import logging
 import warnings

@@ -1,5 +1,7 @@
 """The host names and origins under which a server is reachable, and the cookies that it sets there."""
 
+from __future__ import annotations
+
 import hmac
 import ipaddress
 import re

@@ -1,5 +1,7 @@
 """The backend of `graft ui --server`, `graft dev` and `graft run --ui`, which have a service open already."""
 
+from __future__ import annotations
+
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Final

@@ -4,6 +4,8 @@ It never owns the directory. Reads come from disk, and writes go to the owner as
 this process's environment. Runs therefore outlive `graft ui`, and other commands never wait for it.
 """
 
+from __future__ import annotations
+
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import partial

@@ -1,5 +1,7 @@
 """The backend of a cluster member. HTTP callers are remote clients, so their runs use the server's environment."""
 
+from __future__ import annotations
+
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager, nullcontext
 from functools import partial

@@ -1,5 +1,7 @@
 """Replacement of a few methods of a service."""
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from typing import Any, cast
 

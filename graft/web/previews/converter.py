@@ -1,5 +1,7 @@
 """The parent's side of the converter process (`graft.values.tables`), and the limits on such processes."""
 
+from __future__ import annotations
+
 import os
 import subprocess
 from collections.abc import AsyncGenerator, AsyncIterator

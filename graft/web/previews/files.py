@@ -1,5 +1,7 @@
 """Previews of artifacts, made from their first bytes. HTML and SVG are shown as their source."""
 
+from __future__ import annotations
+
 import codecs
 import csv
 import io

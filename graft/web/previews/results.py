@@ -1,5 +1,7 @@
 """The frames and arrays in a step's result or a run's outputs, which are called tables here."""
 
+from __future__ import annotations
+
 import secrets
 from collections.abc import Iterator
 from typing import Any

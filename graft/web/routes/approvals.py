@@ -1,5 +1,7 @@
 """The route that describes the form of an approval."""
 
+from __future__ import annotations
+
 from attrs import frozen
 
 from graft.api.params import ParamView, param_view

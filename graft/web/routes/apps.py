@@ -1,5 +1,7 @@
 """Routes for apps, their releases and their workers."""
 
+from __future__ import annotations
+
 from collections import Counter, defaultdict
 from typing import Final
 

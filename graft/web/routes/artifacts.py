@@ -1,5 +1,7 @@
 """Routes for the files that steps stored."""
 
+from __future__ import annotations
+
 from pathlib import PurePosixPath
 
 import trio

@@ -1,5 +1,7 @@
 """The route for the state of the cluster. It also responds without a quorum, when it is needed most."""
 
+from __future__ import annotations
+
 from collections.abc import Mapping, Sequence
 
 from attrs import frozen

@@ -1,5 +1,7 @@
 """The route for the conversations of a run's agents."""
 
+from __future__ import annotations
+
 from typing import Annotated
 
 from msgspec import Meta

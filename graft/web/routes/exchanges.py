@@ -1,5 +1,7 @@
 """Routes that list a run's requests and the runs that it has started, and describe the messages that it takes."""
 
+from __future__ import annotations
+
 from typing import Annotated
 
 from attrs import frozen

@@ -1,5 +1,7 @@
 """Flows and their deployed versions."""
 
+from __future__ import annotations
+
 from typing import Annotated, Any
 
 from attrs import Factory, asdict, evolve, frozen

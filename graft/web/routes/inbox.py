@@ -1,5 +1,7 @@
 """Routes that list what is waiting for a user, and the answers that approvals got."""
 
+from __future__ import annotations
+
 import re
 from typing import Any, Final
 

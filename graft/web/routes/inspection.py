@@ -1,5 +1,7 @@
 """Routes that describe a run, its steps and its history, and the runs of a flow."""
 
+from __future__ import annotations
+
 from collections.abc import Awaitable, Callable
 from hashlib import blake2b
 from typing import Annotated, Literal

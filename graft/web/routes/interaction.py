@@ -1,5 +1,7 @@
 """Routes that read a run's published state, send it requests, and follow its stream."""
 
+from __future__ import annotations
+
 import re
 import secrets
 from collections.abc import AsyncGenerator

@@ -1,5 +1,7 @@
 """Routes that page, search, follow and download the logs of a run."""
 
+from __future__ import annotations
+
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from typing import Annotated, Final, Literal

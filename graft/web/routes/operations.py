@@ -1,5 +1,7 @@
 """Routes that change runs. Each responds once the change is durable, without waiting for the steps to react."""
 
+from __future__ import annotations
+
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Annotated, Any, Final, Literal
 

@@ -1,5 +1,7 @@
 """The route that summarizes what needs attention."""
 
+from __future__ import annotations
+
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 from typing import Annotated, Final

@@ -1,5 +1,7 @@
 """Routes for the named queues of apps."""
 
+from __future__ import annotations
+
 from attrs import frozen
 
 from graft.api.protocol import RunReader, Service

@@ -1,5 +1,7 @@
 """Routes for the results of steps and the outputs of runs, and for the frames and arrays in them."""
 
+from __future__ import annotations
+
 import base64
 from collections.abc import AsyncGenerator
 from contextlib import aclosing

@@ -1,5 +1,7 @@
 """Routes that preview and retry runs, on their own version of a flow or on another deployed one."""
 
+from __future__ import annotations
+
 from typing import Annotated, Final
 
 import trio

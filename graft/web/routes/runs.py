@@ -1,5 +1,7 @@
 """Routes that list, search and delete runs."""
 
+from __future__ import annotations
+
 import heapq
 import time
 from collections.abc import Iterator

@@ -1,5 +1,7 @@
 """Routes for schedules and their backfills."""
 
+from __future__ import annotations
+
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import Annotated, Any, Final, Literal

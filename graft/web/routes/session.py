@@ -1,5 +1,7 @@
 """Signing in and out of the web UI."""
 
+from __future__ import annotations
+
 import re
 from typing import Annotated, Final
 from urllib.parse import quote, unquote

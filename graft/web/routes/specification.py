@@ -1,5 +1,7 @@
 """The route that describes the API."""
 
+from __future__ import annotations
+
 from functools import cache
 from typing import Any
 

@@ -1,5 +1,7 @@
 """Webhook deliveries. The trigger's own secret authenticates them, so they need no role."""
 
+from __future__ import annotations
+
 from typing import Final
 
 import trio

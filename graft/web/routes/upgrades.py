@@ -1,5 +1,7 @@
 """Routes that check and upgrade an unfinished run of an async flow."""
 
+from __future__ import annotations
+
 from typing import Annotated
 
 from attrs import evolve, frozen

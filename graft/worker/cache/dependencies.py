@@ -29,6 +29,8 @@ An entry with an empty digest is never checked. One is kept for the dependency t
 the new result no longer has it, so that `graft explain` can name it.
 """
 
+from __future__ import annotations
+
 import os
 from collections.abc import Iterator, Set
 from glob import iglob

@@ -4,6 +4,8 @@ The entries of one kind in a crowded directory become one entry for a pattern su
 there are many directories. A pattern may match files that the step did not use, which costs a miss at worst.
 """
 
+from __future__ import annotations
+
 import os
 from collections import defaultdict
 from collections.abc import Mapping

@@ -21,6 +21,8 @@ kind        meaning
 ==========  =====================================================================================================
 """
 
+from __future__ import annotations
+
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from hashlib import sha256

@@ -5,6 +5,8 @@ mentions, even in a string. Classes, imports and any code that runs on import th
 that shares a mutable global with the rest. Where names may be looked up dynamically, the whole file counts.
 """
 
+from __future__ import annotations
+
 import ast
 import re
 from collections.abc import Iterator, Sequence

@@ -7,6 +7,8 @@ import path of a function. For a command, it is a `site-packages` directory, in 
 that program: activating another environment then selects another directory.
 """
 
+from __future__ import annotations
+
 import os
 import re
 import shutil

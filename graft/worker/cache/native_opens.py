@@ -8,6 +8,8 @@ A user may have only 128 instances and 8,192 watches. So the steps of a process 
 the last of them finishes. Whatever keeps an open from being seen is reported as the `problem` of a `Recording`.
 """
 
+from __future__ import annotations
+
 import errno
 import os
 import threading

@@ -5,6 +5,8 @@ for as long as the probes give the same answers (`graft.worker.cache.receipts`).
 `test_receipts.py` traces them. Arguments and answers are plain data.
 """
 
+from __future__ import annotations
+
 import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

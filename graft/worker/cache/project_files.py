@@ -1,5 +1,7 @@
 """The search for the files of a project, without the state of its tools. It blocks."""
 
+from __future__ import annotations
+
 import os
 from collections.abc import Iterator, Set
 from contextlib import suppress

@@ -9,6 +9,8 @@ expires with the write ledger. Neither is synced: a removal that goes unnoticed 
 here blocks.
 """
 
+from __future__ import annotations
+
 import os
 import threading
 from collections import defaultdict

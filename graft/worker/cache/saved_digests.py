@@ -5,6 +5,8 @@ locks nor syncs, because a record that a race or a crash has damaged fails its c
 A record also ends with its boot, since a power cut may keep a file's times and lose its content.
 """
 
+from __future__ import annotations
+
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

@@ -5,6 +5,8 @@ value. That is a guess if the assignment was in a branch or a loop that has ende
 variable before a later assignment. Such a variable is *ambiguous*.
 """
 
+from __future__ import annotations
+
 import re
 from collections import defaultdict
 from collections.abc import Iterable

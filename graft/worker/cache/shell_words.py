@@ -4,6 +4,8 @@ The result is an approximation for finding file names, and it never fails: malfo
 is not enough, because it neither looks inside `"$(…)"` nor knows here-documents and variables.
 """
 
+from __future__ import annotations
+
 import re
 from collections.abc import Callable, Iterator
 from typing import Final

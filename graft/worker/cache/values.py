@@ -3,6 +3,8 @@
 Values count as JSON, so `1` and `"1"` differ.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from hashlib import blake2b
 from typing import Any, Final

@@ -1,5 +1,7 @@
 """Find the environment variables that source code reads by a literal name."""
 
+from __future__ import annotations
+
 import re
 from collections.abc import Iterable
 from functools import lru_cache

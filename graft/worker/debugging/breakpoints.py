@@ -1,5 +1,7 @@
 """The entry points of the debugger: `breakpoint()`, `pdb.set_trace()` and `--pdb`. They import pdb only when used."""
 
+from __future__ import annotations
+
 import os
 import sys
 from typing import Any

@@ -1,5 +1,7 @@
 """pdb for a step: it prompts on the run's terminal, pauses the step's timeouts, and stays out of Graft's frames."""
 
+from __future__ import annotations
+
 import io
 import pdb
 import sys

@@ -4,6 +4,8 @@ Both the file and the step's code must show it. The file alone cannot, because `
 `seq 2 > f`. The code alone cannot, because a program that it calls may have replaced the file first.
 """
 
+from __future__ import annotations
+
 import inspect
 import os
 import re

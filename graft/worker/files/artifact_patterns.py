@@ -1,5 +1,7 @@
 """Evaluation of the templates in `artifacts`."""
 
+from __future__ import annotations
+
 import glob
 import os
 from collections.abc import Callable

@@ -6,6 +6,8 @@ queue while the loop waits for it, but never for longer than `TURN_SECONDS`. A c
 that thread, and the next turn starts another.
 """
 
+from __future__ import annotations
+
 import threading
 from collections import deque
 from collections.abc import Callable

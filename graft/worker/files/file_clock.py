@@ -1,5 +1,7 @@
 """The clock that stamps files. It advances in ticks, so it lags behind `time.time_ns`."""
 
+from __future__ import annotations
+
 import time
 from typing import Final
 

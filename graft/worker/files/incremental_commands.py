@@ -1,5 +1,7 @@
 """Recognize commands that leave an output file alone when it is up to date."""
 
+from __future__ import annotations
+
 import os
 import re
 import shlex

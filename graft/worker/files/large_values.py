@@ -1,5 +1,7 @@
 """An attempt's values in the blob store: codec payloads, and JSON above the inline limit."""
 
+from __future__ import annotations
+
 from typing import Any, BinaryIO
 
 from msgspec.structs import replace

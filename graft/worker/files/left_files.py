@@ -5,6 +5,8 @@ change time falls. The next run lists them before it can change any, which costs
 Everything here blocks.
 """
 
+from __future__ import annotations
+
 import os
 import re
 import time

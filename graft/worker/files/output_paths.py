@@ -1,5 +1,7 @@
 """Declared output paths: which files they match, and whether two of them can name the same file."""
 
+from __future__ import annotations
+
 import os
 import re
 from collections.abc import Callable, Iterator

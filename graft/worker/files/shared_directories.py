@@ -7,6 +7,8 @@ directory, or one inside it, in which another run has changed a file. Any other 
 The names of ledger entries are digests, so a run also lists its results in a journal. Everything here blocks.
 """
 
+from __future__ import annotations
+
 import json
 import os
 from collections.abc import Iterator, Mapping, Sequence

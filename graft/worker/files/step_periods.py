@@ -6,6 +6,8 @@ the start of its first step. The entry's own timestamp is the end of its last. A
 Everything here blocks.
 """
 
+from __future__ import annotations
+
 import os
 import threading
 from collections.abc import Collection, Iterator, Mapping

@@ -5,6 +5,8 @@ directory and covers one user on one machine. Each turn leaves a record next to 
 Everything here blocks. The constructors and `write` raise OSError.
 """
 
+from __future__ import annotations
+
 import fcntl
 import os
 from contextlib import suppress

@@ -7,6 +7,8 @@ An entry is a symbolic link, which is replaced atomically and takes no disk bloc
 removed with its scratch directory; the others expire. Everything here blocks.
 """
 
+from __future__ import annotations
+
 import fcntl
 import os
 import re

@@ -1,5 +1,7 @@
 """The environment of a local command, in which the steps of its runs execute. It is never written to disk."""
 
+from __future__ import annotations
+
 import os
 import sys
 from fnmatch import fnmatchcase

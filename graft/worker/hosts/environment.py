@@ -4,6 +4,8 @@ The member's environment may hold its key passphrase, discovery tokens and other
 everything that their host can, so hosts inherit only an allowlist.
 """
 
+from __future__ import annotations
+
 import grp
 import os
 import pwd

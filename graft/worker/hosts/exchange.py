@@ -3,6 +3,8 @@
 Worker hosts use it over a socket pair, and the workers of apps over a gRPC stream.
 """
 
+from __future__ import annotations
+
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -12,6 +12,8 @@ The host writes the stack of that thread after the rows, from a signal handler t
 signal. Steps can write to the file too, so the member never maps it, and trusts only rows that match its attempts.
 """
 
+from __future__ import annotations
+
 import faulthandler
 import mmap
 import os

@@ -1,5 +1,7 @@
 """The main loop of a worker host, which turns messages into attempts and outcomes into messages."""
 
+from __future__ import annotations
+
 import contextlib
 import math
 import socket

@@ -4,6 +4,8 @@ Messages are buffered and sent by a dedicated task, so a host that stops reading
 in-flight attempts bounds the buffer.
 """
 
+from __future__ import annotations
+
 import contextlib
 import os
 import signal

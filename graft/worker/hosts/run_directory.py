@@ -5,6 +5,8 @@ host that serves one run at a time changes its directory and imports the flow's 
 Installed packages stay loaded, and so do the environment variables that they set.
 """
 
+from __future__ import annotations
+
 import os
 from contextlib import suppress
 from pathlib import Path

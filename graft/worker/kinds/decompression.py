@@ -1,5 +1,7 @@
 """Decompression of gzip and deflate in bounded chunks, since 64 KiB of input can expand to 64 MiB."""
 
+from __future__ import annotations
+
 import re
 import zlib
 from collections.abc import Iterator

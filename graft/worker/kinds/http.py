@@ -4,6 +4,8 @@ Redirects never send secret headers or requests with side effects to another ori
 cannot affect each other. Apart from a connect timeout, only the step's timeout applies.
 """
 
+from __future__ import annotations
+
 import errno
 import math
 import random

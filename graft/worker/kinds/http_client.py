@@ -1,5 +1,7 @@
 """The HTTP client that all `http` steps of a worker share."""
 
+from __future__ import annotations
+
 import logging
 from contextvars import ContextVar
 from http.cookiejar import CookieJar

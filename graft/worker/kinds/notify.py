@@ -4,6 +4,8 @@ Apprise runs in a supervised process. In a thread, it could not be stopped by a 
 write parts of secret URLs to the worker's log.
 """
 
+from __future__ import annotations
+
 import re
 import sys
 from typing import Final

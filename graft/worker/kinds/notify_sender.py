@@ -1,5 +1,7 @@
 """A script that sends one notification. It reads JSON from standard input, so that `ps` cannot show the URL."""
 
+from __future__ import annotations
+
 import json
 import logging
 import sys

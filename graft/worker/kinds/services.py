@@ -9,6 +9,8 @@ the first slow probe keeps running, and meanwhile others run next to it, one at 
 script may also have effects, such as loading fixtures, so that begins late, is logged, and can be turned off.
 """
 
+from __future__ import annotations
+
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
 from functools import partial

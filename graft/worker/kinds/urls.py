@@ -9,6 +9,8 @@ latter, so position and shape decide; docs/reference/dag-nodes.md has the rules.
 applies to stored plans.
 """
 
+from __future__ import annotations
+
 import posixpath
 import re
 from collections.abc import Callable, Iterable

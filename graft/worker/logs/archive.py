@@ -7,6 +7,8 @@ its row and a large one as a blob. A chunk never spans runs, so that removing a 
 Segments carry their file offsets, which makes a repeated or overlapping chunk harmless.
 """
 
+from __future__ import annotations
+
 import heapq
 import zlib
 from collections.abc import Iterable, Iterator, Mapping

@@ -7,6 +7,8 @@ If a step closed one of them, as `open(0).read()` does, its number could be reus
 and `os.close` are patched to prevent this.
 """
 
+from __future__ import annotations
+
 import builtins
 import contextlib
 import functools

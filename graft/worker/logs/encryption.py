@@ -8,6 +8,8 @@ an authentic frame, so a torn write needs no repair. One keystream per file was 
 power failure can shorten one, and the next attempt would encrypt different text at the same position.
 """
 
+from __future__ import annotations
+
 import fcntl
 import io
 import os

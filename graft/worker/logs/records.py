@@ -5,6 +5,8 @@ A handler on the root logger would disable the user's `basicConfig`, and duplica
 one of them is responsible for the console.
 """
 
+from __future__ import annotations
+
 import copy
 import logging
 import sys

@@ -5,6 +5,8 @@ are not detected. Very short or common secrets are not redacted: masking every `
 the output unreadable.
 """
 
+from __future__ import annotations
+
 import base64
 import json
 import re

@@ -4,6 +4,8 @@ A position is a byte offset in each file. A timestamp would be shorter, but it w
 adjustment, and those of a remote job that arrive late.
 """
 
+from __future__ import annotations
+
 import hashlib
 import heapq
 import os

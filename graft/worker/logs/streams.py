@@ -7,6 +7,8 @@ Direct writes to descriptors 1 and 2 cannot be attributed. They go to the most r
 none is running. Calling `fileno()`, as `stdout=sys.stdout` does, returns a pipe dedicated to the step.
 """
 
+from __future__ import annotations
+
 import errno
 import functools
 import io

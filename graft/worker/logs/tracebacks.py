@@ -1,5 +1,7 @@
 """The full traceback of a failed Python step. Its error record holds only an excerpt."""
 
+from __future__ import annotations
+
 import os
 import traceback
 from types import FrameType, TracebackType

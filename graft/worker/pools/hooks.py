@@ -5,6 +5,8 @@ hidden, process-wide executor cannot be shared: any failed `Parallel` call kills
 earlier run's modules and directory. Each step therefore gets its own.
 """
 
+from __future__ import annotations
+
 import functools
 import os
 import threading

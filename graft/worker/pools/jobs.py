@@ -5,6 +5,8 @@ deletes when it finishes. A worker does not start a job whose token is gone, and
 It holds a shared lock on the token meanwhile, so the step can tell when all its jobs have stopped.
 """
 
+from __future__ import annotations
+
 import fcntl
 import functools
 import os

@@ -4,6 +4,8 @@ A pool's workers and threads belong to a `PoolOwner` instead of a step, so they 
 its jobs (see `jobs`), and the pools that no other step can use: those of its `with` blocks, and its joblib executor.
 """
 
+from __future__ import annotations
+
 import fcntl
 import os
 import tempfile

@@ -4,6 +4,8 @@ With Graft's handlers, a fork would survive the SIGTERM of `Pool.terminate`, whi
 blocked during the fork, because Python discards those that arrive before the child first runs.
 """
 
+from __future__ import annotations
+
 import functools
 import os
 import signal

@@ -17,6 +17,8 @@ Graft instead of the step. A fork without `exec` has no tag, so the supervisor i
 process pools, see `graft.worker.pools`.
 """
 
+from __future__ import annotations
+
 import contextlib
 import errno
 import functools

@@ -1,5 +1,7 @@
 """The open file limit, and the concurrency that it allows."""
 
+from __future__ import annotations
+
 import contextlib
 import math
 import resource

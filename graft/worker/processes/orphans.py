@@ -4,6 +4,8 @@ The process supervisor normally does this, but asynchronously, and it can itself
 of a `once` step must be gone before its check runs.
 """
 
+from __future__ import annotations
+
 import os
 from typing import Final
 

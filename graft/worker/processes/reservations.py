@@ -9,6 +9,8 @@ The supervisor loads this module standalone, by its file name, so it must import
 
 # ruff: noqa: SIM105  (contextlib would add 3 ms to a 12 ms start-up)
 
+from __future__ import annotations
+
 import errno
 import os
 import stat

@@ -1,5 +1,7 @@
 """Termination of the subprocesses of a Python step, which `hooks` records."""
 
+from __future__ import annotations
+
 import contextlib
 import os
 import signal

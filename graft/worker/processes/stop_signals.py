@@ -5,6 +5,8 @@ stopped that way, the attempt is lost rather than failed. A worker host records 
 the signal cancels the run, the supervisor reports it.
 """
 
+from __future__ import annotations
+
 import signal
 import time
 from typing import Final

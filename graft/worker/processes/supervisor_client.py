@@ -3,6 +3,8 @@
 If the supervisor dies, the client kills its processes and their attempts are lost. The next step starts a new one.
 """
 
+from __future__ import annotations
+
 import array
 import contextlib
 import errno

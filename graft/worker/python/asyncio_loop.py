@@ -8,6 +8,8 @@ asyncio has no nurseries, so the loop records the tasks and threads of each atte
 Tasks that a library starts for itself are exempt: they may serve a connection that other steps share.
 """
 
+from __future__ import annotations
+
 import asyncio
 import os
 import selectors

@@ -3,6 +3,8 @@
 The effect has happened, and a flow that ignores the result works with any. So a mismatch only gets a warning.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from typing import Any
 

@@ -1,5 +1,7 @@
 """The function that an inline step calls (`graft.step`)."""
 
+from __future__ import annotations
+
 import asyncio
 import contextvars
 import inspect

@@ -8,6 +8,8 @@ SQLite is a file, so it may be read like one. Only writing is refused, since eac
 guards the connections that the function opens, and a rehearsal also those that were open already.
 """
 
+from __future__ import annotations
+
 import functools
 import gc
 import os

@@ -1,5 +1,7 @@
 """Conversion of exceptions from user code into step failures."""
 
+from __future__ import annotations
+
 import linecache
 import sys
 from collections.abc import Callable, Iterator

@@ -8,6 +8,8 @@ execution. The cache of coroutines bounds the number of threads (`graft.worker.k
 Swapping the thread-local state of a shared thread was rejected, because CPython has no interface for it.
 """
 
+from __future__ import annotations
+
 import threading
 from collections.abc import Callable
 from contextlib import suppress

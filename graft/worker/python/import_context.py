@@ -4,6 +4,8 @@ In a plain program, these apply to all the code that follows. Here, one step imp
 context of its own. So rounding would depend on which step ran first.
 """
 
+from __future__ import annotations
+
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager

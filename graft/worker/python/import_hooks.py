@@ -1,5 +1,7 @@
 """Patching of libraries when, and only if, a step imports them."""
 
+from __future__ import annotations
+
 import sys
 from collections.abc import Callable
 from importlib.machinery import ModuleSpec

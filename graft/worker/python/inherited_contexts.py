@@ -3,6 +3,8 @@
 A pool's thread outlives the step that starts it, and would run the jobs of every later step in that step's context.
 """
 
+from __future__ import annotations
+
 import functools
 import sys
 import threading

@@ -8,6 +8,8 @@ Each manager is entered once, where the function runs. There are two mixed cases
   while the loop awaits it.
 """
 
+from __future__ import annotations
+
 import inspect
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import Future

@@ -1,5 +1,7 @@
 """Installation of the hooks that make Python's libraries aware of steps."""
 
+from __future__ import annotations
+
 import functools
 
 from graft.worker.debugging.breakpoints import hook_pdb

@@ -4,6 +4,8 @@ Nothing here changes the loop or its other tasks. An exception never reaches the
 `KeyboardInterrupt` would stop it, and in Trio any exception of a system task would.
 """
 
+from __future__ import annotations
+
 import asyncio
 import math
 import threading

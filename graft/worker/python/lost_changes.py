@@ -8,6 +8,8 @@ Only the user's data is compared: containers, and the public attributes of the p
 libraries and private attributes hold connections, memos and counters, which change in every call.
 """
 
+from __future__ import annotations
+
 import sys
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping

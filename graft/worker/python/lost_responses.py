@@ -13,6 +13,8 @@ A client that retries by itself reports only its last error. So a sign of an ear
 whatever that error is. The tables cannot be complete, which is why only `rules_out_effect` spares a step its check.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import reduce

@@ -5,6 +5,8 @@ those that cannot should use `executor = "process"`. In a shared host they belon
 changes that would give another run a wrong result are refused.
 """
 
+from __future__ import annotations
+
 import contextlib
 import functools
 import gc

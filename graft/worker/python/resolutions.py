@@ -5,6 +5,8 @@ an ordinary task, so its value is stored as the function's would have been. A wo
 module and fails, whereas it would ignore a flag on the step's own node, and repeat the effect.
 """
 
+from __future__ import annotations
+
 from typing import Any
 
 import msgspec

@@ -3,6 +3,8 @@
 A result is rejected if later expressions would misread it, because the compiler did not know its Python type.
 """
 
+from __future__ import annotations
+
 import marshal
 import re
 from collections import Counter

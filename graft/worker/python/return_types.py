@@ -1,5 +1,7 @@
 """Conversion of JSON that stands in for a task's result, from a user or a check, to the task's return type."""
 
+from __future__ import annotations
+
 import inspect
 import typing
 from typing import Any, NamedTuple

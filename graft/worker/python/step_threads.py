@@ -4,6 +4,8 @@ Python cannot kill a thread, but it can raise an exception in one as soon as tha
 thread was rejected, because a retry has to get past a call that hangs for ever.
 """
 
+from __future__ import annotations
+
 import threading
 from collections.abc import Callable
 

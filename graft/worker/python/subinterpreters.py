@@ -3,6 +3,8 @@
 What they do cannot be observed, so each use raises an audit event, for the cache and the simulator's sandbox.
 """
 
+from __future__ import annotations
+
 import functools
 import sys
 from collections.abc import Callable

@@ -1,5 +1,7 @@
 """The concurrency limit for synchronous functions."""
 
+from __future__ import annotations
+
 import trio
 
 

@@ -4,6 +4,8 @@ While async steps are running, a thread polls the loop's iteration counter. If i
 stack reveals the offending task and line.
 """
 
+from __future__ import annotations
+
 import sys
 import threading
 import time

@@ -4,6 +4,8 @@ What the import has created belongs to the worker. Exit handlers and finalizers 
 directory that the other children still use. So a child ends like one of `multiprocessing`, but also flushes its files.
 """
 
+from __future__ import annotations
+
 import atexit
 import faulthandler
 import fcntl

@@ -4,6 +4,8 @@ They are read from `/proc`, so those of native drivers count too. To name the mo
 are compared before and after every module's code. An audit hook would give the line, but sees no native driver.
 """
 
+from __future__ import annotations
+
 import fcntl
 import os
 import signal

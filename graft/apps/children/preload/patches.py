@@ -1,5 +1,7 @@
 """Patches that last while the worker imports the app."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 from contextlib import contextmanager
 

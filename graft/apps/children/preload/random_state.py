@@ -8,6 +8,8 @@ cannot be watched, but the state of most of its generators names a *stream*, whi
 The source may be gone by the end of the import, so its seed sequence is recorded when it is created.
 """
 
+from __future__ import annotations
+
 import random
 import secrets
 import sys

@@ -1,5 +1,7 @@
 """The worker's start with `--preload`: watch the import, check that a fork is safe, and fork the template."""
 
+from __future__ import annotations
+
 import gc
 from collections.abc import Iterator
 from contextlib import contextmanager

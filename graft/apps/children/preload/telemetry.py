@@ -5,6 +5,8 @@ it then runs in the template too, where it could open a connection that all chil
 A batch processor does nothing while its queue is empty.
 """
 
+from __future__ import annotations
+
 import threading
 from typing import Any, Final
 

@@ -14,6 +14,8 @@ socket or died, it kills all its descendants, and sends the exit status. So runn
 The template and the reapers block all signals, and are not in the worker's process group.
 """
 
+from __future__ import annotations
+
 import itertools
 import os
 import select

@@ -1,5 +1,7 @@
 """`graft explain`: explain an error code, a run or a step."""
 
+from __future__ import annotations
+
 import os
 import re
 import sys

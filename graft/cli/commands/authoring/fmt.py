@@ -1,5 +1,7 @@
 """`graft fmt` and `graft export`: write flows as canonical TOML."""
 
+from __future__ import annotations
+
 import difflib
 import sys
 from pathlib import Path

@@ -1,5 +1,7 @@
 """`graft graph`: draw a flow or a run."""
 
+from __future__ import annotations
+
 from pathlib import Path
 
 import click

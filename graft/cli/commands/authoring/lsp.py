@@ -1,5 +1,7 @@
 """`graft lsp` and `graft schema`: editor support."""
 
+from __future__ import annotations
+
 import gc
 import math
 import os

@@ -1,5 +1,7 @@
 """`graft new`: create a flow from a template."""
 
+from __future__ import annotations
+
 import re
 from pathlib import Path
 from shlex import quote

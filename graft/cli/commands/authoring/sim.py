@@ -1,5 +1,7 @@
 """`graft sim`: simulate a flow on a cluster with injected faults."""
 
+from __future__ import annotations
+
 import re
 import sys
 import time

@@ -3,6 +3,8 @@
 Each has its own process, so that it starts from the same state as its `rerun:` commands will.
 """
 
+from __future__ import annotations
+
 import json
 import os
 import signal

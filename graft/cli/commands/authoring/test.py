@@ -1,5 +1,7 @@
 """`graft test`: run the cases in `*.flowtest.toml` files."""
 
+from __future__ import annotations
+
 import sys
 import time
 from collections.abc import Sequence

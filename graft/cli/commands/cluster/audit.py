@@ -1,5 +1,7 @@
 """`graft audit`: read and verify the replicated audit log."""
 
+from __future__ import annotations
+
 import sys
 from collections import deque
 from collections.abc import Callable, Mapping

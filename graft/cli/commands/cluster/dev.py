@@ -1,5 +1,7 @@
 """`graft dev`: run a local development cluster."""
 
+from __future__ import annotations
+
 from pathlib import Path
 
 import click

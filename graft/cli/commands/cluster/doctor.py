@@ -1,5 +1,7 @@
 """`graft doctor` and `graft compact`: maintenance of a data directory."""
 
+from __future__ import annotations
+
 import os
 from contextlib import suppress
 from pathlib import Path

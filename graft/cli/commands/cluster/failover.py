@@ -1,5 +1,7 @@
 """`graft failover`: move a cluster to its standby region."""
 
+from __future__ import annotations
+
 import click
 
 from graft.cli.commands.cluster.forced_failover import forced_options

@@ -1,5 +1,7 @@
 """`graft keys`: inspect and rotate the keys for encryption at rest."""
 
+from __future__ import annotations
+
 from typing import Any
 
 import click

@@ -1,5 +1,7 @@
 """`graft quota`: show the usage of a namespace."""
 
+from __future__ import annotations
+
 import attrs
 import click
 

@@ -1,5 +1,7 @@
 """`graft approve`, `graft reject`, `graft signal` and `graft request`: respond to a waiting step."""
 
+from __future__ import annotations
+
 import os
 import secrets
 from collections.abc import Awaitable, Callable

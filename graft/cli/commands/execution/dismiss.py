@@ -1,5 +1,7 @@
 """`graft dismiss`: clear the notices of runs, and stop listing them as failing."""
 
+from __future__ import annotations
+
 import click
 from attrs import evolve
 

@@ -1,5 +1,7 @@
 """`graft flows`: list, show, roll back and remove deployed flows."""
 
+from __future__ import annotations
+
 from collections.abc import Awaitable, Callable
 from functools import partial
 

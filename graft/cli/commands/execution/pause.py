@@ -1,5 +1,7 @@
 """`graft pause`, `graft unpause`, `graft choose-keys` and `graft cancel`."""
 
+from __future__ import annotations
+
 from collections.abc import Sequence
 
 import click

@@ -1,5 +1,7 @@
 """`graft worker`: run the steps of an app in a process of their own."""
 
+from __future__ import annotations
+
 import atexit
 import gc
 import os

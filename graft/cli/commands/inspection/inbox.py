@@ -1,5 +1,7 @@
 """`graft inbox`: list what needs attention."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator, Sequence
 from shlex import quote
 

@@ -1,5 +1,7 @@
 """`graft queue`: list, pause and resume the named queues of apps."""
 
+from __future__ import annotations
+
 import click
 
 from graft.api.protocol import Service

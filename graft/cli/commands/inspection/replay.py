@@ -1,5 +1,7 @@
 """`graft replay`: replay a recorded run in virtual time."""
 
+from __future__ import annotations
+
 import sys
 from contextlib import closing
 

@@ -1,5 +1,7 @@
 """`graft resources`: show resource usage."""
 
+from __future__ import annotations
+
 import click
 
 from graft.api.json_records import resource_record

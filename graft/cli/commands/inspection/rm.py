@@ -1,5 +1,7 @@
 """`graft rm` and `graft prune`: remove finished runs."""
 
+from __future__ import annotations
+
 from collections.abc import Sequence
 
 import click

@@ -1,5 +1,7 @@
 """`graft runs`: list and search runs."""
 
+from __future__ import annotations
+
 import sys
 from collections.abc import AsyncGenerator, Iterator, Mapping
 from contextlib import aclosing

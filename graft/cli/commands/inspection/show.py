@@ -1,5 +1,7 @@
 """`graft show`: the state of one run, or of one step."""
 
+from __future__ import annotations
+
 import sys
 from collections.abc import Sequence
 

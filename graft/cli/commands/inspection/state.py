@@ -1,5 +1,7 @@
 """`graft state` and `graft stream`: read what a run has published and emitted."""
 
+from __future__ import annotations
+
 import click
 from attrs import asdict
 

@@ -1,5 +1,7 @@
 """`graft top`: monitor activity in the terminal."""
 
+from __future__ import annotations
+
 import sys
 from collections.abc import Iterator
 

@@ -1,5 +1,7 @@
 """`graft certs`: generate development certificates."""
 
+from __future__ import annotations
+
 from pathlib import Path
 
 import click

@@ -1,5 +1,7 @@
 """`graft completion`: print a shell completion script."""
 
+from __future__ import annotations
+
 import os
 
 import click

@@ -1,5 +1,7 @@
 """`graft token`: manage the credentials of the HTTP API and the web UI."""
 
+from __future__ import annotations
+
 from collections.abc import Sequence
 from typing import Final
 

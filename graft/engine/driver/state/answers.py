@@ -1,5 +1,7 @@
 """Validation and authorization of approvals and signals."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final

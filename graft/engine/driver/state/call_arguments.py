@@ -5,6 +5,8 @@ argument is therefore stored as a *delta*: the part of its JSON that differs fro
 of that task. The row is `[values, deltas]`, each a table by name. A third table follows if a retry has replaced them.
 """
 
+from __future__ import annotations
+
 from bisect import bisect_left
 from typing import Any, Final, NamedTuple
 

@@ -4,6 +4,8 @@ These include `when`, `for_each`, `value`, `sleep`, `fail`, `until`, sub-flow pa
 logged as `Decided`, so replay does not depend on the evaluator.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from datetime import UTC, datetime

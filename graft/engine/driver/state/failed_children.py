@@ -5,6 +5,8 @@ which no retry takes back, and the work would then be done twice. But a child th
 failed by itself, so it continues if the retry removes that call.
 """
 
+from __future__ import annotations
+
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from typing import NamedTuple

@@ -1,5 +1,7 @@
 """Variables for hook expressions."""
 
+from __future__ import annotations
+
 from typing import Any
 
 from graft.engine.driver.state.paths import Paths

@@ -11,6 +11,8 @@ After a restore, an operator may choose new keys for the further calls of an asy
 (`graft.engine.operations.key_choice`).
 """
 
+from __future__ import annotations
+
 import re
 from collections import Counter
 from collections.abc import Iterator

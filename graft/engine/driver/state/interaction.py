@@ -1,5 +1,7 @@
 """Decoding of the rows that `graft.engine.operations.interaction` writes."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 

@@ -1,5 +1,7 @@
 """Reads of a run's published state, replies and stream. They run no user code."""
 
+from __future__ import annotations
+
 from collections.abc import Set
 from typing import Final
 

@@ -4,6 +4,8 @@ Large item lists are spilled in pages, so that a step loads only the page with i
 the state, because every member needs them to apply a log entry or to name a step.
 """
 
+from __future__ import annotations
+
 from bisect import bisect_right
 from collections.abc import Callable, Iterator
 from functools import cached_property

@@ -1,5 +1,7 @@
 """The lookup of the rows that expire with the old histories of a run (`graft.engine.operations.expiry`)."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator, Sequence
 from itertools import islice, takewhile
 from typing import Final

@@ -5,6 +5,8 @@ old code under a new id. So the worker compares its flow's params with those tha
 (`graft.async_flows.replay.params`).
 """
 
+from __future__ import annotations
+
 from collections.abc import Collection
 from typing import NamedTuple
 

@@ -4,6 +4,8 @@ Item keys are user data. Separators and control characters in them are percent-e
 unambiguous.
 """
 
+from __future__ import annotations
+
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Protocol

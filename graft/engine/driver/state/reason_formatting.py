@@ -1,5 +1,7 @@
 """Formatting of the reasons stored with steps and runs."""
 
+from __future__ import annotations
+
 import re
 from functools import cache
 from typing import Any, Final

@@ -14,6 +14,8 @@ needs that key, or it would be charged again. As a new one it needs another, or 
 pauses until the user has chosen (`graft.engine.operations.item_keys`).
 """
 
+from __future__ import annotations
+
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress

@@ -4,6 +4,8 @@ A start by id or alias must match in the params that its caller has passed, and 
 A flow's run stores its defaults, but a task's does not, so a start brings their digests (`Start.default_digests`).
 """
 
+from __future__ import annotations
+
 from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple
 

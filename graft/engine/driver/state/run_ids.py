@@ -1,5 +1,7 @@
 """The ids that the leader derives from a run. Every leader derives the same ones, also after a restore."""
 
+from __future__ import annotations
+
 import re
 from base64 import b32encode
 from hashlib import blake2b

@@ -4,6 +4,8 @@ Any expression may read a secret param, so results are redacted before they are 
 sub-flow receives the value intact.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache

@@ -4,6 +4,8 @@ A decision is first evaluated on the event loop, without any I/O. If it turns ou
 abandoned and evaluated again in a thread (`graft.engine.driver.large_decisions`).
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable
 from copy import copy
 from typing import Any, Protocol

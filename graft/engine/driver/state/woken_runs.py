@@ -7,6 +7,8 @@ steps and the new timeouts. A request that is based on it wakes the run, and fin
 These functions edit the freshly decoded records that they are given. The engine loads the stored rows instead.
 """
 
+from __future__ import annotations
+
 from typing import Protocol
 
 from graft.engine import suspects

@@ -5,6 +5,8 @@ reported by every member, so alerts on them survive a failover. These metrics ha
 member's is also shown by `graft status`, to users of any namespace.
 """
 
+from __future__ import annotations
+
 from collections import defaultdict
 from typing import Final
 

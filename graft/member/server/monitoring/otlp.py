@@ -1,5 +1,7 @@
 """Export of spans through OpenTelemetry's OTLP/HTTP exporter, without its global tracer provider."""
 
+from __future__ import annotations
+
 import os
 from collections.abc import Sequence
 from typing import Final

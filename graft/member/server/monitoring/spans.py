@@ -4,6 +4,8 @@ Ids are hashes of positions in the history. Every member therefore computes the 
 new leader can report an attempt whose member crashed. Spans held open in memory would be lost with their process.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterator
 from hashlib import blake2b
 from typing import Final

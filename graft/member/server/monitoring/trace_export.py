@@ -1,5 +1,7 @@
 """Tracing on a member: attempts receive their trace context, and the leader exports the traces of finished runs."""
 
+from __future__ import annotations
+
 import logging
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence

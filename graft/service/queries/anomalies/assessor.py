@@ -1,5 +1,7 @@
 """Assessment of a run: the earlier runs to compare it with, the differences, and the estimated time remaining."""
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterable
 from graphlib import TopologicalSorter
 from itertools import islice

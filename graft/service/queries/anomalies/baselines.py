@@ -8,6 +8,8 @@ and a standard deviation would let one earlier incident hide the next. The MAD a
 steady step, and ignores a second mode. A minimum ratio, a minimum difference and a quantile cover those cases.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterator, Sequence
 from math import comb, exp, log1p
 from statistics import median

@@ -3,6 +3,8 @@
 Step records would be cheaper to read, but their times include queueing, backoff and earlier attempts.
 """
 
+from __future__ import annotations
+
 from typing import Final, NamedTuple
 
 from graft.api.inspection import ITEM_COUNT, RESULT_SIZE, SLOW_STEP

@@ -8,6 +8,8 @@ A loop is recognized by its call sites: it is a stretch of calls in which sites 
 period instead would miss loops whose bodies branch or run concurrently.
 """
 
+from __future__ import annotations
+
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Iterable

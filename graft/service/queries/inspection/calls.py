@@ -1,5 +1,7 @@
 """Paging, searching and folding the calls of an async flow."""
 
+from __future__ import annotations
+
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import islice

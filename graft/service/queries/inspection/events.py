@@ -1,5 +1,7 @@
 """Paging, filtering and sampling of a run's history."""
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterator
 from functools import cache
 

@@ -3,6 +3,8 @@
 Neither has an index, so each query scans the rows of the one run, with checkpoints.
 """
 
+from __future__ import annotations
+
 import heapq
 from collections.abc import Callable
 from itertools import islice

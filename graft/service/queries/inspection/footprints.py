@@ -1,5 +1,7 @@
 """The records by which a command decides whether the results of a run may be reused."""
 
+from __future__ import annotations
+
 from functools import cache
 from typing import Final
 

@@ -1,5 +1,7 @@
 """The entry point for inspections, and the selection of the scopes that make up an outline."""
 
+from __future__ import annotations
+
 from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from itertools import islice

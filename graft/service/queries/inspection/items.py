@@ -1,5 +1,7 @@
 """Counting and paging the items of a map or the iterations of a loop."""
 
+from __future__ import annotations
+
 import heapq
 from collections import Counter
 from collections.abc import Iterator, Sequence

@@ -4,6 +4,8 @@ Earlier states are folded from the run's history. Replaying commands would be ex
 compacted while the history is not. The fold has to infer one thing: a retry resets steps without recording an event.
 """
 
+from __future__ import annotations
+
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from typing import Final

@@ -4,6 +4,8 @@ A call is held back on the leader, before it becomes a command. A new leader or 
 production. The calls that one branch awaits in turn keep their order, since each starts after the previous one.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Container
 from typing import Any, Final, NamedTuple
 

@@ -1,5 +1,7 @@
 """The other runs of a simulation: when they count as finished or stuck, and the findings about them."""
 
+from __future__ import annotations
+
 from collections import Counter
 from collections.abc import Iterator, Set
 from typing import Final

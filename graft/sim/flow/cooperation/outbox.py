@@ -3,6 +3,8 @@
 The task inserts a real row, so the database decides whether a start survives a rollback, a savepoint or a crash.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Mapping
 from typing import Any
 

@@ -6,6 +6,8 @@ without one. The sender of a signal is not known until it sends it, so that choi
 has the signal, and the simulation starts again without inventing it.
 """
 
+from __future__ import annotations
+
 import math
 from collections import Counter
 from collections.abc import Container, Iterator, Set

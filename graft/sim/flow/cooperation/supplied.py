@@ -1,5 +1,7 @@
 """The runs and deployed flows that the user supplies for a simulation."""
 
+from __future__ import annotations
+
 import os
 from collections.abc import Callable, Iterator
 

@@ -1,5 +1,7 @@
 """The graph of the runs that wait for each other, and its cycles."""
 
+from __future__ import annotations
+
 from collections.abc import Container, Iterator
 from typing import NamedTuple
 

@@ -4,6 +4,8 @@ Cleanup that handles the cancellation itself is shielded. But a `finally` block 
 not, and neither is an `except` block that handles another error.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 

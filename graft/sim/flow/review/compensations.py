@@ -4,6 +4,8 @@ Nothing declares that one step compensates another, so that is learned from the 
 reports what it shows. `tips` then finds the effects that are compensated in one run and left in another.
 """
 
+from __future__ import annotations
+
 import re
 from collections.abc import Container, Iterator, Mapping, Sequence
 from itertools import takewhile

@@ -1,5 +1,7 @@
 """The check for requests that a run has dropped, and for signals that it has left unread."""
 
+from __future__ import annotations
+
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Final

@@ -1,5 +1,7 @@
 """The observations on which a review rests, and the remarks in which it results."""
 
+from __future__ import annotations
+
 from collections import Counter
 from collections.abc import Mapping
 from typing import Final, Literal, NamedTuple

@@ -1,5 +1,7 @@
 """The observer that reviews one simulation, and injects the variations that its checks need."""
 
+from __future__ import annotations
+
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final

@@ -1,5 +1,7 @@
 """The choice of the tips that the remarks of many runs amount to."""
 
+from __future__ import annotations
+
 from collections.abc import Collection, Iterable, Iterator
 from typing import Final, get_args
 

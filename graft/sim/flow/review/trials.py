@@ -3,6 +3,8 @@
 Random seeds reach a given error handler, or a given order of steps, only now and then. These trials reach each once.
 """
 
+from __future__ import annotations
+
 from collections.abc import Container, Iterator, Sequence
 from typing import Final
 

@@ -5,6 +5,8 @@ an audit row. So it is a finding only if the undo has reversed nothing and writt
 of the state and left another alone, that is a tip.
 """
 
+from __future__ import annotations
+
 from collections.abc import Iterator, Mapping
 from typing import Final
 

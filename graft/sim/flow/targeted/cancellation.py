@@ -5,6 +5,8 @@ it is slowed down: before its effect for `STEP:cancel`, and between its effect a
 shielded task is not stopped, and continues after that delay.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Iterable
 from typing import Final
 

@@ -7,6 +7,8 @@ Unless it shows a lost response, a function's exception causes no undo and leave
 task with an `undo` or `effect = "once"` therefore fails late only by reaching its `timeout`.
 """
 
+from __future__ import annotations
+
 from graft.plan import Node
 from graft.plan.computed_limits import has_timeout
 from graft.plan.sim_settings import LATE_ERROR, LOST_REPLY, Mock

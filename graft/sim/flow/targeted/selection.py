@@ -1,5 +1,7 @@
 """The choice of the targeted faults that a sweep tries, and the treatment of what they find."""
 
+from __future__ import annotations
+
 from collections.abc import Container, Iterable, Iterator, Sequence
 from typing import Final
 

@@ -1,5 +1,7 @@
 """The runs in which something times out, which reach the tasks that expire, remind and refund."""
 
+from __future__ import annotations
+
 from collections import deque
 from collections.abc import Callable, Container, Iterator
 from typing import Final

@@ -5,6 +5,8 @@ may fail on such a value, so that failure is a request for input and not a findi
 as when an invented id matches no row.
 """
 
+from __future__ import annotations
+
 import re
 from collections.abc import Iterator, Sequence
 from typing import Final

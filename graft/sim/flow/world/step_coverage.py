@@ -1,5 +1,7 @@
 """The steps, conditions and map sizes that one simulated run exercises."""
 
+from __future__ import annotations
+
 from collections.abc import Iterable, Mapping
 from typing import Final
 

@@ -1,5 +1,7 @@
 """The choice of the attempts and answers that fail in one simulated run."""
 
+from __future__ import annotations
+
 from collections.abc import Container
 
 from graft.plan import Node

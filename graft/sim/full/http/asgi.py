@@ -4,6 +4,8 @@ Synchronous clients cannot yield to the simulated loop, and frameworks start thr
 asyncio loop in another thread, which runs only while the simulation waits for it. A request is therefore atomic.
 """
 
+from __future__ import annotations
+
 import asyncio
 from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor

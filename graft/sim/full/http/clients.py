@@ -6,6 +6,8 @@ while name resolution, proxies and TLS do not. A request that gets past these pa
 A `Sender` fails with the errors of a socket, which each library turns into its own.
 """
 
+from __future__ import annotations
+
 import asyncio
 import http.client
 import io

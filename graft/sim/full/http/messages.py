@@ -1,5 +1,7 @@
 """Requests and responses, independent of the client library."""
 
+from __future__ import annotations
+
 from collections.abc import Callable, Mapping, Sequence
 from http.client import responses
 from typing import Any, Final

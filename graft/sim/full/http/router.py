@@ -1,5 +1,7 @@
 """Routing of a real task's requests to the models, recordings and apps in `[sim.http]`."""
 
+from __future__ import annotations
+
 import errno
 import re
 import threading

@@ -5,6 +5,8 @@ the server is asked who blocks whom, and the waiting task yields. The server's o
 timer, which would pick a different victim in each replay. Here, the victim is the statement that closes the cycle.
 """
 
+from __future__ import annotations
+
 import socket
 import time
 from collections.abc import Iterable, Mapping

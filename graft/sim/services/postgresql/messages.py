@@ -1,5 +1,7 @@
 """The messages of PostgreSQL's frontend/backend protocol, version 3."""
 
+from __future__ import annotations
+
 from typing import Final, NamedTuple
 
 # From the client

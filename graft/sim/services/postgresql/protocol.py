@@ -12,6 +12,8 @@ Requests are collected until the client asks for a response. It is therefore wai
 crashed, even in a pipeline.
 """
 
+from __future__ import annotations
+
 from collections import deque
 from typing import Final
 

@@ -8,6 +8,8 @@ The sweep of a whole app *lends* one server to the simulations of its tasks, so 
 Each of them treats it like a test server.
 """
 
+from __future__ import annotations
+
 import os
 import re
 import secrets

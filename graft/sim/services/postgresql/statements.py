@@ -4,6 +4,8 @@ This is only as much of PostgreSQL's grammar as is needed to find where transact
 anything is a question for the server, since any SELECT may call a function that writes.
 """
 
+from __future__ import annotations
+
 import re
 from collections.abc import Iterator
 from enum import Enum, auto

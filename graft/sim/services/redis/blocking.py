@@ -1,5 +1,7 @@
 """The conversion of blocking commands into attempts that return at once, so that the proxy can wait in virtual time."""
 
+from __future__ import annotations
+
 import math
 import re
 from collections.abc import Callable

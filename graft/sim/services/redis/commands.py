@@ -1,5 +1,7 @@
 """The classification of Redis commands, for the most part by the server's own flags."""
 
+from __future__ import annotations
+
 from collections.abc import Sequence
 from typing import Any, Final
 

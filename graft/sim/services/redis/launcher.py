@@ -8,6 +8,8 @@ Usage: launcher.py SOCKET COMMAND...
 A client receives one line: the path of its server's socket, or the last line that the server printed before it failed.
 """
 
+from __future__ import annotations
+
 import os
 import socket
 import subprocess

@@ -4,6 +4,8 @@ It forwards one command at a time, also those of a pipeline, and announces each 
 EXEC are one write. Replies pass unchanged, so the client may use either version of the protocol.
 """
 
+from __future__ import annotations
+
 import hashlib
 import math
 from typing import Any, Final

@@ -1,5 +1,7 @@
 """The Redis serialization protocol (RESP), in versions 2 and 3."""
 
+from __future__ import annotations
+
 import socket
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,5 +1,7 @@
 """Private Redis or Valkey servers, which store nothing on disk and listen only on Unix sockets."""
 
+from __future__ import annotations
+
 import shutil
 import signal
 import sys

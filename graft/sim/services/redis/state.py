@@ -4,6 +4,8 @@ Keys that have an expiry time are not compared. They are locks, cache entries an
 in another state without harm. If such a key makes a retry skip its work, the work is missing from the comparison.
 """
 
+from __future__ import annotations
+
 import marshal
 import math
 import socket

@@ -9,6 +9,8 @@ them. A plain command that needs it is sent as a script, which also works inside
 deadlines and unsupported commands by publishing them.
 """
 
+from __future__ import annotations
+
 from functools import cache
 from importlib.resources import files
 from typing import Final

@@ -4,6 +4,8 @@ The steps of earlier releases have no labels. They are recognized by the envelop
 by the form of the key that the integration gave them.
 """
 
+from __future__ import annotations
+
 import re
 from contextlib import suppress
 from itertools import islice

@@ -4,6 +4,8 @@ Each entry comes from one step, so a page needs to read only its own steps. An e
 to, which may be on an earlier page. pydantic-ai's JSON is read as plain data, and parts of an unknown kind are named.
 """
 
+from __future__ import annotations
+
 import json
 from collections.abc import Iterator
 from contextlib import suppress

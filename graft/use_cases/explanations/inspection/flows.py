@@ -1,5 +1,7 @@
 """The latest runs of a flow, as a grid of runs by steps and as duration trends."""
 
+from __future__ import annotations
+
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from math import ceil

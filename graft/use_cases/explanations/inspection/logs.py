@@ -1,5 +1,7 @@
 """Pages and searches of a run's logs, merged from the slices of all members."""
 
+from __future__ import annotations
+
 import heapq
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Callable, Mapping, Sequence

@@ -1,5 +1,7 @@
 """The records that describe runs to the HTTP API. Timestamps are Unix time in milliseconds."""
 
+from __future__ import annotations
+
 from typing import Any, Literal
 
 from attrs import NOTHING, AttrsInstance, fields_dict, frozen

@@ -1,5 +1,7 @@
 """The header and the graph of a run."""
 
+from __future__ import annotations
+
 from collections.abc import Iterator, Mapping
 from itertools import islice
 from typing import Final

@@ -1,5 +1,7 @@
 """The details of one step, and the items of a map or loop."""
 
+from __future__ import annotations
+
 from collections.abc import Sequence
 from contextlib import suppress
 from itertools import takewhile

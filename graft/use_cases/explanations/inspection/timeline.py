@@ -1,5 +1,7 @@
 """The timeline and the explanation of a run, both built on its critical path."""
 
+from __future__ import annotations
+
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, Literal

@@ -1,5 +1,7 @@
 """An indexed outline of a run, from which the other read models take their steps."""
 
+from __future__ import annotations
+
 from collections import Counter
 from collections.abc import Iterator
 from typing import Literal
