@@ -22,6 +22,7 @@ def start(s: State, run: Run, reason: str) -> None:
         return
     s.edit(run)
     run.turn_wait = reason
+    s.index_run(run)
     run.paused_at = s.meta.now
     for step in s.steps_of_run(run.no):
         if step.has_turn:  # at the gate of its key

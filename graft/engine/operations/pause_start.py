@@ -27,6 +27,7 @@ def pause(s: State, run: Run, kind: str, reason: str, since: int = 0, note: str 
     run.pause_note = note
     if run.turn_wait:  # The pause takes the place of that wait, and so extends the deadlines by both.
         run.turn_wait = ""
+        s.index_run(run)
     else:
         run.paused_at = s.meta.now
     s.record_event(run.no, 0, NONE, "paused", note or reason, run.generation)

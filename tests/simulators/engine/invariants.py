@@ -338,6 +338,7 @@ def hook_index_matches_records(s: State) -> None:
             expected.setdefault(run.caller, set()).add(run.no)
     assert expected == s.hooks, "index of live hooks"
     assert s.live_hooks == {no for hooks in expected.values() for no in hooks}, "set of live hooks"
+    assert s.turn_waiters == {no for no, run in s.runs.items() if run.turn_wait}, "set of runs that wait for a turn"
 
 
 def maps_respect_parallelism(s: State) -> None:
