@@ -20,10 +20,10 @@ from graft import statuses
 
 Kind = Literal[
     "approval", "attributed", "awaiting", "cache_miss", "cached", "cancelled_by", "cancelled_with_call",
-    "check_inconclusive", "check_verdict", "delayed", "gave_up", "host_wait", "job", "key_wait", "member_may_still_run",
-    "moved", "not_cached", "not_ready", "other", "paused", "peer", "placed", "pool_wait", "queue_paused", "resolved_by",
-    "retried_by", "retried_with", "signal", "skipped_itself", "superseded", "uncertain", "unplaceable", "upgraded",
-    "warning", "when_false", "worker_may_still_run",
+    "check_inconclusive", "check_verdict", "delayed", "directory_wait", "gave_up", "host_wait", "job", "key_wait",
+    "member_may_still_run", "moved", "not_cached", "not_ready", "other", "paused", "peer", "placed", "pool_wait",
+    "queue_paused", "resolved_by", "retried_by", "retried_with", "signal", "skipped_itself", "superseded", "uncertain",
+    "unplaceable", "upgraded", "warning", "when_false", "worker_may_still_run",
 ]  # fmt: skip
 Subkind = Literal[
     "", "exhausted", "hosts_fail", "may_be_undone", "needs_item_keys", "needs_keys", "no_app_worker",
@@ -42,6 +42,7 @@ KINDS: Final[dict[str, Kind]] = {
     statuses.CHECK_INCONCLUSIVE: "check_inconclusive",
     statuses.CHECK_VERDICT_PREFIX: "check_verdict",
     statuses.DELAYED: "delayed",
+    statuses.DIRECTORY_WAIT: "directory_wait",
     statuses.GAVE_UP: "gave_up",
     statuses.HOST_WAIT: "host_wait",
     statuses.JOB_PREFIX: "job",

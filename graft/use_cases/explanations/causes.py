@@ -28,7 +28,6 @@ from graft.statuses import (
     CANCELLED_BY_FLOW,
     CHECK_DELAYED,
     DEADLINE,
-    DIRECTORY_WAIT,
     FINAL,
     FINALLY_TIMEOUT,
     INTERRUPTED,
@@ -129,8 +128,8 @@ def _pending(tree: RunTree, step: StepView) -> Iterator[Cause]:
 
 
 def _queued(tree: RunTree, step: StepView) -> Iterator[Cause]:
-    codes = {"pool_wait": "pool", "key_wait": "key", "queue_paused": "queue"}
-    code = codes.get(parse_reason(step.reason).kind, "run" if step.reason.startswith(DIRECTORY_WAIT) else "slot")
+    codes = {"pool_wait": "pool", "key_wait": "key", "queue_paused": "queue", "directory_wait": "run"}
+    code = codes.get(parse_reason(step.reason).kind, "slot")
     yield Cause(code, step.reason or "about to start")
     if step.due_at is not None:
         yield Cause("timeout", "times out unless it starts", until=step.due_at)

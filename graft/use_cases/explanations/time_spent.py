@@ -13,7 +13,6 @@ from graft.statuses import (
     BETWEEN_ITERATIONS,
     CHECK_DELAYED,
     DEADLINE,
-    DIRECTORY_WAIT,
     FINAL,
     INTERRUPTED,
     SLEEPING,
@@ -124,7 +123,7 @@ class TimeSpent:
                 return "timer"
             case "queued" if not path or reason.kind == "key_wait":  # Any other run waits for its key.
                 return "key"
-            case "queued" if event.reason.startswith(DIRECTORY_WAIT):
+            case "queued" if reason.kind == "directory_wait":
                 return "run"
             case "queued":
                 node = self._tree.node(self._tree.steps[path])
