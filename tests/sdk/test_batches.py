@@ -2,6 +2,8 @@
 
 import socket
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
+from uuid import UUID
 
 import pytest
 import trio
@@ -10,15 +12,20 @@ from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
 import graft
+from graft.api.starts import Start
 from graft.errors import Denied, GraftError, IncompleteBatch, NoQuorum, NoRoom, Rejected, RunConflict, Unreachable
+from graft.plan import Concurrency
 from graft.sdk.batches import sending
+from graft.sdk.outbox.session import start_batch
 from graft.service.local import LocalService
 from graft.transport.bare_connection import BareConnection
 from graft.transport.calls import CallDispatcher
 from graft.transport.proto import graft_pb2 as pb
 from graft.transport.rate_limits import RatePolicy
 from graft.transport.statuses import encode_error
+from tests.engine.test_coalescing import alone
 from tests.support import servers
+from tests.support.engines import task
 from tests.support.servers import open_engine, open_services
 
 app = graft.App("mail")
@@ -31,6 +38,10 @@ def send(value) -> None: ...
 
 @app.flow(concurrency={"limit": 1})
 async def in_turn(value: int) -> None: ...
+
+
+@app.task(concurrency={"key": graft.expression("params.to.id")})
+def deliver(to: dict, body=None) -> None: ...
 
 
 @impatient.task
@@ -72,6 +83,14 @@ async def test_a_batch_takes_few_log_entries(serve):
         assert all(run.created for run in runs)
 
 
+async def test_calls_with_different_keys_share_their_log_entries(serve):
+    async with serve() as engine:
+        await deliver.aenqueue({"id": "first"})
+        before = engine.host.driver.applied
+        await deliver.aenqueue_many(deliver.prepare({"id": key}) for key in range(100))
+        assert engine.host.driver.applied - before <= 50
+
+
 async def test_a_rate_limit_slows_a_batch_down(serve, monkeypatch):
     monkeypatch.setattr(servers, "QUICK", evolve(servers.QUICK, rates=RatePolicy((5, 50))))
     async with serve():
@@ -85,6 +104,9 @@ async def test_a_rate_limit_slows_a_batch_down(serve, monkeypatch):
         ([send.prepare("x" * 400), send.prepare(bytes(40)), send.prepare("x" * 2000), send.prepare(1)], [2, 1, 1]),
         ([send.using(coalesce=key).prepare(1) for key in "abab"], [2, 2]),
         ([in_turn.prepare(1), in_turn.prepare(2)], [1, 1]),
+        ([deliver.prepare({"id": key}, bytes(1)) for key in (7, "7", "b", "b", "c")], [3, 2]),
+        ([deliver.prepare({"id": UUID(int=key)}) for key in (1, 2, 1)], [2, 1]),
+        ([deliver.prepare({"id": key, "body": bytes(size)}) for key, size in enumerate((1, 1, 2000))], [1, 1, 1]),
     ],
 )
 async def test_chunks_are_bounded_and_keep_the_order_of_related_calls(monkeypatch, calls, sizes):
@@ -100,6 +122,20 @@ async def test_chunks_are_bounded_and_keep_the_order_of_related_calls(monkeypatc
     monkeypatch.setattr(sending, "MAX_CHUNK_BYTES", 1500)
     await calls[0].target.aenqueue_many(calls)
     assert chunks == sizes
+
+
+async def test_rows_of_the_outbox_wait_only_for_those_with_their_key(autojump_clock):
+    plan = alone(task("work", concurrency=Concurrency(key=("attr", ("var", "params"), "to"))))
+    sent_at = {}
+
+    async def submit_start(start):
+        sent_at[start.run_id] = trio.current_time()
+        await trio.sleep(1)
+        return sending.StartOutcome(start.run_id, created=True)
+
+    rows = [(Start(plan, {"to": name[0]}, "", name), {}) for name in ("a1", "a2", "b1", "b2", "c1")]
+    assert await start_batch(SimpleNamespace(submit_start=submit_start), rows, None) == {}
+    assert sent_at == {"a1": 0, "b1": 0, "c1": 0, "a2": 1, "b2": 1}
 
 
 @pytest.mark.parametrize("name", [{}, {"id": "one"}, {"alias": "one"}, {"coalesce": "one"}])

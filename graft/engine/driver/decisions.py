@@ -89,6 +89,11 @@ class Decisions:
     def has_pending(self) -> bool:
         return bool(self._waiting)
 
+    @property
+    def may_take_keys(self) -> bool:
+        """True if a step that is decided now overtakes no other at its key. Only the leader can tell."""
+        return self._time.leads and not (self._waiting or self.has_more or self._last_large or self._rejected_prefixes)
+
     def poll(self) -> list[ProposeCommand]:
         """Evaluate decisions for one time slice, and set `has_more` if any remain."""
         now = self._clock.monotonic()

@@ -10,9 +10,9 @@ from attrs import Factory, frozen
 
 from graft.api.starts import Start, StartOutcome, nonce_of, with_queueing
 from graft.errors import GraftError, UsageError
-from graft.plan.task_runs import has_concurrency
 from graft.programs.task_defaults import default_digests
 from graft.sdk.functions import _set_alias_hint, _warn_if_absorbed
+from graft.sdk.start_order import split_into_rounds
 from graft.sdk.starting import send_starts
 from graft.sdk.tries import Tries, is_about_start
 from graft.usercode.start_warnings import call_site, warn_of_other_params
@@ -71,7 +71,7 @@ async def send_batch(waiter: Waiter, batch: Batch, outcomes: Outcomes) -> None:
 
 
 async def _send_chunk(
-    waiter: Waiter, batch: Batch, chunk: range, digests: Mapping[str, str], outcomes: Outcomes
+    waiter: Waiter, batch: Batch, chunk: list[int], digests: Mapping[str, str], outcomes: Outcomes
 ) -> None:
     tries = Tries()
 
@@ -128,28 +128,23 @@ def _request_for(batch: Batch, position: int, digests: Mapping[str, str]) -> Sta
     return with_queueing(request, start.queueing)
 
 
-def _split(batch: Batch) -> Iterator[range]:
-    """Yield the positions of each chunk.
-
-    The starts of a chunk are concurrent. So those that may share an id, an alias or a key go into successive chunks,
-    where they take effect in their order, as in a loop.
-    """
-    may_share_key = has_concurrency(batch.program.plan.root)
-    first = 0
-    size = 0
-    names: set[str] = set()
-    for position, start in enumerate(batch.starts):
-        name = start.name.alias or start.name.coalesce or start.run_id
-        start_size = len(msgspec.json.encode(start.values)) + sum(map(len, _blobs_of(start).values()))
-        is_full = position - first >= MAX_CHUNK_STARTS or size + start_size > MAX_CHUNK_BYTES
-        if position > first and (is_full or may_share_key or name in names):
-            yield range(first, position)
-            first = position
-            size = 0
-            names.clear()
-        size += start_size
-        names.add(name)
-    yield range(first, len(batch.starts))
+def _split(batch: Batch) -> Iterator[list[int]]:
+    """Yield the positions of each chunk, whose starts are concurrent."""
+    plan = batch.program.plan
+    starts = [(plan, start.values, start.name.alias or start.name.coalesce or start.run_id) for start in batch.starts]
+    for positions in split_into_rounds(starts):
+        chunk: list[int] = []
+        size = 0
+        for position in positions:
+            start = batch.starts[position]
+            start_size = len(msgspec.json.encode(start.values)) + sum(map(len, _blobs_of(start).values()))
+            if chunk and (len(chunk) >= MAX_CHUNK_STARTS or size + start_size > MAX_CHUNK_BYTES):
+                yield chunk
+                chunk = []
+                size = 0
+            chunk.append(position)
+            size += start_size
+        yield chunk
 
 
 def _blobs_of(start: PreparedStart) -> dict[str, bytes]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Final
@@ -14,7 +13,7 @@ from graft.api.runs import RunSummary
 from graft.api.starts import TOKEN_PREFIX, Start, without_current_trace
 from graft.client.failover import is_transient
 from graft.errors import GraftError, UnknownRun
-from graft.plan.task_runs import has_concurrency
+from graft.sdk.start_order import split_into_rounds
 from graft.usercode.start_warnings import describe_absorbed_row, describe_row_with_other_params
 
 FIRST_POLL_SECONDS: Final = 0.02
@@ -34,31 +33,28 @@ async def start_batch(
     refusals: dict[str, GraftError] = {}
     outages: list[GraftError] = []
 
-    async def start_in_order(group: list[RelayedStart]) -> None:
-        for start, blobs in group:
-            try:
-                if blobs:
-                    await service.send_values(blobs)
-                outcome = await service.submit_start(without_current_trace(start))
-                if outcome.found_begun_task:
-                    await warn(f"warning: {describe_absorbed_row(start.plan.name)}")
-                if outcome.found_other_params:
-                    await warn(f"warning: {describe_row_with_other_params(start.plan.name)}")
-            except GraftError as error:
-                if is_transient(error):
-                    outages.append(error)
-                    return
+    async def submit(start: Start, blobs: dict[str, bytes]) -> None:
+        try:
+            if blobs:
+                await service.send_values(blobs)
+            outcome = await service.submit_start(without_current_trace(start))
+            if outcome.found_begun_task:
+                await warn(f"warning: {describe_absorbed_row(start.plan.name)}")
+            if outcome.found_other_params:
+                await warn(f"warning: {describe_row_with_other_params(start.plan.name)}")
+        except GraftError as error:
+            if is_transient(error):
+                outages.append(error)
+            else:
                 refusals[start.token] = error
 
-    groups: defaultdict[str | None, list[RelayedStart]] = defaultdict(list)
-    for start, blobs in batch:
-        key = start.plan.name if has_concurrency(start.plan.root) else start.alias or start.coalesce or start.run_id
-        groups[key].append((start, blobs))
-    async with trio.open_nursery() as nursery:
-        for group in groups.values():
-            nursery.start_soon(start_in_order, group)
-    if outages:
-        raise outages[0]
+    starts = [(start.plan, start.params, start.alias or start.coalesce or str(start.run_id)) for start, _ in batch]
+    for positions in split_into_rounds(starts):
+        async with trio.open_nursery() as nursery:
+            for position in positions:
+                nursery.start_soon(submit, *batch[position])
+        if outages:
+            raise outages[0]
     return refusals
 
 

@@ -264,11 +264,13 @@ class Decider:
         decision = Decision(effect.key[1], effect.key[2], "fail", reason=reason_of(record), error=record)
         return redact_decision(decision, hidden) if hidden else decision
 
-    def decide_initial(self, graph: PlanGraph, run_id: str, params: bytes) -> tuple[Decision, ...]:
+    def decide_initial(
+        self, graph: PlanGraph, run_id: str, params: bytes, *, may_take_keys: bool = False
+    ) -> tuple[Decision, ...]:
         """Evaluate the initial decisions that depend only on params, which saves a log entry.
 
         All other decisions, and those that fail, are left to the leader, which knows how strict the run is. So are
-        those of steps with a concurrency key, which would overtake the earlier ones that the leader has yet to make.
+        those of steps with a concurrency key, while they could overtake others (`Decisions.may_take_keys`).
         """
         block = graph.blocks[0]
         undecided = [ordinal for ordinal in block.sources if needs_decision(block.nodes[ordinal], 0)]
@@ -278,7 +280,7 @@ class Decider:
         decisions: list[Decision] = []
         for ordinal in undecided:
             node = block.nodes[ordinal]
-            if node.concurrency is not None:
+            if node.concurrency is not None and not may_take_keys:
                 continue
             programs = self._loading_programs(graph, Strictness.STRICT, redacts=False)
             with suppress(NotKnownYet, NeedsThread, ExpressionError, InvalidValue):
