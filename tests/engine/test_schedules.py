@@ -33,6 +33,7 @@ from graft.engine.replay_rules import STRICT_RULES
 from graft.plan import Concurrency, encode
 from graft.plan.deployment import LATE_MS, DeclaredSchedule, encode_schedule, scheduled_run_id
 from graft.plan.pools import NO_LIMIT
+from tests.engine.test_coalescing import alone
 from tests.support.engines import EngineHarness, flow, task
 
 PLAN = flow(task("a"))
@@ -124,6 +125,21 @@ def test_scheduled_runs_wait_for_a_rate_that_rejects_others(driven: EngineHarnes
         assert statuses(driven) == ["queued"] * (3 - run)
         driven.reload()
         driven.timers(1000)
+
+
+@pytest.mark.parametrize("options", [{"when_full": "reject"}, {"max_queue": 0}])
+def test_scheduled_tasks_wait_for_a_rate_that_rejects_others(driven: EngineHarness, options: Any) -> None:
+    plan = alone(task("a", concurrency=Concurrency(limit=NO_LIMIT, rate=(1, 1000), **options)))
+    first = schedule(driven, plan)
+    for at in range(first, first + 3000, 1000):
+        driven.fire("flow", at, is_backfill=True)
+    for run in (1, 2, 3):
+        assert len(statuses(driven)) == 4 - run
+        driven.start(plan, f"rejected-{run}")
+        driven.settle(driven.key("a", run))
+        driven.reload()
+        driven.timers(1000)
+    assert statuses(driven) == []
 
 
 def test_a_full_limit_rejects_a_scheduled_run_despite_a_rate(driven: EngineHarness) -> None:

@@ -180,22 +180,11 @@ def check_admission(s: State, name: str, command: StartRun, overlap: Concurrency
         return None  # checked once it holds the schedule's key
     key, rate = policy.split_key(command.key)
     policy = policy.with_rate(rate)
-    verdict = _check_flow_key(s, flow_key(name, key), policy, command.schedule)
+    verdict = concurrency.check_key(s, flow_key(name, key), policy, command.schedule)
     if verdict == WAIT and (command.reused or command.excluded):
         holders = concurrency.describe_obstacle(s, flow_key(name, key), policy)
         return f"{holders}; a run that takes results of an earlier one cannot wait"
     return None if verdict in (PROCEED, WAIT) else verdict
-
-
-def _check_flow_key(s: State, key: str, policy: Concurrency, schedule: str) -> str:
-    """Return the verdict of `check_key`, except that a rate alone only delays the run of a `schedule`.
-
-    The runs of a backfill or a catch-up follow each other at once, so a rate would reject all but the first.
-    """
-    verdict = concurrency.check_key(s, key, policy)
-    if verdict == PROCEED or not schedule or policy.rate is None:
-        return verdict
-    return WAIT if s.keys.held(key) + s.keys.count_waiting(key) < policy.limit else verdict
 
 
 def stop(s: State, run: Run, reason: str) -> None:
@@ -314,7 +303,7 @@ def _acquire_flow_key(s: State, run: Run) -> bool:
     policy = policy_of(s, run.concurrency_key, run_owner(run.no))
     if policy is None:
         return True
-    verdict = _check_flow_key(s, run.concurrency_key, policy, run.schedule)
+    verdict = concurrency.check_key(s, run.concurrency_key, policy, run.schedule)
     # A backfill has already reported this time as queued, and a repeat would skip its cancelled run.
     if verdict not in (PROCEED, WAIT) and not (run.backfill and s.meta.is_strict(run.no)):
         stop(s, run, verdict)

@@ -34,11 +34,17 @@ PROCEED: Final = "proceed"
 WAIT: Final = "wait"
 
 
-def check_key(s: State, key: str, policy: Concurrency) -> str:
-    """Return `PROCEED`, `WAIT` or a rejection reason for a new request for `key`."""
+def check_key(s: State, key: str, policy: Concurrency, schedule: str = "") -> str:
+    """Return `PROCEED`, `WAIT` or a rejection reason for a new request for `key`.
+
+    A rate alone only delays the run of a `schedule`. The runs of a backfill or a catch-up follow each other at once, so
+    it would reject all but the first.
+    """
     at_gate = gates.count_ahead(s, key, policy.rate)
     if at_gate is None and _is_free(s, key, policy):
         return PROCEED
+    if schedule and policy.rate is not None and s.keys.held(key) + s.keys.count_waiting(key) < policy.limit:
+        return WAIT
     if policy.when_full == "reject":
         return f"{describe_obstacle(s, key, policy)}, and nothing may wait for it"
     waiting = s.keys.count_waiting(key) + (at_gate or 0)
@@ -181,7 +187,9 @@ def ancestors(s: State, step: Step) -> Iterator[Step]:
 def _request(s: State, step: Step, policy: Concurrency, decision: Decision | None) -> None:
     """Apply a policy to a step that needs its `concurrency_key`."""
     policy = policy.with_rate(step.computed_rate)
-    verdict = check_key(s, step.concurrency_key, policy)
+    run = s.run_of(step)
+    is_whole_run = s.plans[run.plan].plan.root.is_task and s.meta.rules >= GATE_RULES
+    verdict = check_key(s, step.concurrency_key, policy, run.schedule if is_whole_run else "")
     if verdict not in (PROCEED, WAIT):
         step.concurrency_key = ""
         steps.finish(s, step, "failed", verdict[:200], error=errors.step_error(s, step, "rejected", verdict))
