@@ -1,10 +1,12 @@
 """An async flow whose step needs a later cluster version parks, and continues once the upgrade is finalized."""
 
 import pytest
+import trio
 
 import graft
 from graft.engine.commands import FLOOR_VERSION
 from tests.apps.attached import open_standalone, open_workers, result_of
+from tests.apps.test_withdrawn_releases import output_of
 from tests.support.waiting import until
 
 app = graft.App("shop")
@@ -31,12 +33,16 @@ def finalize(monkeypatch):
 
 
 @pytest.mark.parametrize("is_first_call", [False, True])
-async def test_the_run_of_an_app_continues(tmp_path, finalize, is_first_call):
+async def test_the_run_of_an_app_continues(tmp_path, finalize, is_first_call, capsys):
     async with open_standalone(tmp_path) as member, open_workers(app, tmp_path) as workers:
         await workers.start(member.connect())
         run_id = await member.client.start_flow("order", {"is_first_call": is_first_call})
         [item] = await until(lambda: member.client.inbox(run_id))
         assert item.ask == "this step needs cluster version 20, and continues after `graft member finalize-upgrade`"
+    for command in ("show", "explain"):
+        text = await trio.to_thread.run_sync(output_of, capsys, command, run_id, "--data", tmp_path / "data")
+        assert "finalize-upgrade" in text
+        assert "ship a fix" not in text
     finalize()
     async with open_standalone(tmp_path) as member, open_workers(app, tmp_path) as workers:
         await workers.start(member.connect())
