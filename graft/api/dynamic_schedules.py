@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, TypedDict, get_args
 from uuid import UUID
 
 from graft.api.deployments import ScheduleQuery, ScheduleView
+from graft.api.run_query import RunQuery
 from graft.api.validation import given_params, validate_params
 from graft.calendars import check_schedule, describe_cron, scheduled_times, zone_name
 from graft.errors import ExpressionError, GraftError, InvalidParams, UsageError
@@ -205,13 +206,18 @@ def describe_rule(rule: bytes, base: str, paused: str, last_time: int, now: int)
     )
 
 
-def waiting_runs_warning(removed: ScheduleView, flags: str = "") -> str:
+async def waiting_runs_warning(service: Service, removed: ScheduleView, flags: str = "") -> str:
     """Return the warning about the runs of a removed schedule that will still start, or ""."""
-    if not removed.waiting_runs:
+    # A paused run has left the queue of its key, so `waiting_runs` omits it.
+    is_paused = ("compare", ("var", "paused"), (("!=", ("const", "")),))
+    is_own = ("compare", ("var", "schedule"), (("==", ("const", removed.name)),))
+    paused = [run async for run in service.find(RunQuery(name=removed.flow, where=("and", is_paused, is_own)))]
+    if not (count := removed.waiting_runs + len(paused)):
         return ""
+    where = f"schedule == '{removed.name}' and (queued or paused != '')"
     return (
-        f"{counted(removed.waiting_runs, 'waiting run')} of {removed.name} will still start; "
-        f"""to prevent that, run `graft cancel --where "schedule == '{removed.name}' and queued"{flags}`"""
+        f"{counted(count, 'waiting run')} of {removed.name} will still start; "
+        f'to prevent that, run `graft cancel --where "{where}"{flags}`'
     )
 
 
@@ -226,6 +232,6 @@ async def remove_dynamic(service: Service, name: str, warn: Callable[[str], Awai
         raise UsageError(f"the schedule {name} is declared by its flow", hint="remove it from the flow's `schedules`")
     if not (found and await service.remove_schedules([name])):
         return False
-    if warning := waiting_runs_warning(found[0]):
+    if warning := await waiting_runs_warning(service, found[0]):
         await warn(warning)
     return True

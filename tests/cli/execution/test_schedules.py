@@ -235,6 +235,8 @@ def test_removing_a_schedule_says_how_to_cancel_its_waiting_runs(graft: Graft, w
         assert graft("schedule", "add", "flow.toml", *at).code == 0
         for _ in range(3):
             assert graft("schedule", "trigger", "f", *at).code == 0
+        newest = json.loads(graft("runs", "--json", *at).out.splitlines()[0])
+        assert graft("pause", newest["run"], *at).code == 0
         removed = graft("schedule", "rm", "f", *at)
         advice = re.search(r"2 waiting runs of f will still start.*`graft (.*)`", removed.err)
         assert advice is not None, removed.err
