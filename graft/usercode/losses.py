@@ -9,8 +9,16 @@ from enum import Enum, EnumType
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
-from graft.plan.python_types import DICTS, class_kind, field_annotations, is_model, is_zoned, unwrap_annotation
-from graft.usercode.structuring import UNIONS, bound_annotations
+from graft.plan.python_types import (
+    DICTS,
+    bound_annotations,
+    class_kind,
+    field_annotations,
+    is_model,
+    is_zoned,
+    unwrap_annotation,
+)
+from graft.usercode.structuring import UNIONS
 from graft.values.classes import qualified_name
 from graft.values.hints import ALWAYS_EXACT, SCALARS, is_lossy
 
@@ -79,8 +87,7 @@ def narrowed(member: Any, cls: type) -> Any:
 def part_annotation(member: Any, key: Any) -> Any:
     """Return the annotation of a field, an item or a dict's value."""
     cls, args = typing.get_origin(member) or member, typing.get_args(member)
-    if isinstance(cls, type) and field_annotations(cls) is not None:
-        fields = bound_annotations(member)
+    if isinstance(cls, type) and (fields := bound_annotations(member)) is not None:
         return fields.get([*fields][key] if issubclass(cls, tuple) and type(key) is int else key, Any)
     if cls is tuple and args and ... not in args:
         return args[key] if type(key) is int and key < len(args) else Any
@@ -162,8 +169,8 @@ def _nested(annotation: Any) -> list[Any]:
     annotations = [annotation]
     for outer in annotations:
         for member in members_of(outer):
-            has_fields = isinstance(cls := typing.get_origin(member) or member, type) and field_annotations(cls)
-            parts = bound_annotations(member).values() if has_fields else typing.get_args(member)
+            fields = isinstance(class_of(member), type) and bound_annotations(member)
+            parts = fields.values() if fields else typing.get_args(member)
             annotations += [part for part in parts if not is_untyped(part) and part not in annotations]
         if len(annotations) > MAX_ANNOTATIONS:
             break

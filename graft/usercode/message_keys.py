@@ -11,10 +11,9 @@ from collections.abc import Iterator
 from typing import Any
 
 from graft.plan.misspellings import Misspelling, compare_keys, key_path
-from graft.plan.python_types import class_kind, field_annotations, is_model
+from graft.plan.python_types import bound_annotations, class_kind, field_annotations, is_model
 from graft.usercode.annotations import class_fields
 from graft.usercode.losses import class_of, members_of, part_annotation
-from graft.usercode.structuring import bound_annotations
 
 
 def find_misspellings(
@@ -62,7 +61,7 @@ def _counterparts(payload: list[Any] | dict[str, Any], items: Any) -> list[Any]:
 def _search_record(member: Any, payload: dict[str, Any], value: Any, path: str, model: Any) -> Iterator[Misspelling]:
     """Search a dataclass, an attrs class, a struct or a TypedDict."""
     cls = typing.get_origin(member) or member
-    hints = bound_annotations(member)
+    hints = bound_annotations(member) or {}
     names = dict(zip(getattr(cls, "__struct_encode_fields__", hints), hints, strict=True))
     omitted = [key for key, _, _ in class_fields(cls) or () if key not in payload]
     if model is not None:

@@ -28,6 +28,7 @@ from graft.errors import InvalidParams
 from graft.plan.python_types import (
     DICTS,
     annotated_type,
+    bound_annotations,
     class_kind,
     field_annotations,
     field_values,
@@ -85,6 +86,8 @@ def _needs_descent(annotation: Any, seen: tuple[Any, ...]) -> bool:
         if cls is Iterable or not _is_supported(annotation) or (class_kind(cls) == "dict" and _is_path(parts[0])):
             return True
     elif (fields := field_annotations(cls)) is not None:
+        if hasattr(cls, "__parameters__"):  # msgspec ignores the defaults of type variables
+            return True
         if typing.is_typeddict(cls) or has_hooks(cls) or cls.__subclasses__() or not _is_supported(annotation):
             return True
         parts = tuple(fields.values())
@@ -175,7 +178,7 @@ class Structurer:
             return _enum_member(cls, value, location)
 
         kind = class_kind(cls)
-        fields = field_annotations(cls)
+        fields = bound_annotations(annotation)
         if type(value) is dict and fields is not None and kind != "namedtuple":
             return self._record(annotation, value, location)
         if type(value) is dict and kind == "dict" and len(args) == 2:
@@ -227,7 +230,7 @@ class Structurer:
     def _record(self, annotation: Any, value: dict[str, Any], location: str) -> Any:
         """Convert a table to a class with fields. Return NODEFAULT to leave the value to msgspec."""
         cls = typing.get_origin(annotation) or annotation
-        hints = bound_annotations(annotation)
+        hints = bound_annotations(annotation) or {}
         names = dict(zip(getattr(cls, "__struct_encode_fields__", hints), hints, strict=True))
         for key in _required_fields(cls):
             if key not in value:
@@ -280,23 +283,6 @@ def _distance(member: Any, value: Any) -> int:
 @functools.lru_cache(maxsize=1024)
 def _required_fields(cls: Any) -> tuple[str, ...]:
     return tuple(name for name, _, omittable in class_fields(cls) or () if omittable == "never")
-
-
-@functools.lru_cache(maxsize=1024)
-def bound_annotations(annotation: Any) -> dict[str, Any]:
-    """Return the annotations of the fields, with the arguments of a generic class for its type variables."""
-    cls = typing.get_origin(annotation) or annotation
-    bound = dict(zip(getattr(cls, "__parameters__", ()), typing.get_args(annotation), strict=False))
-    hints = {}
-    for name, declared in (field_annotations(cls) or {}).items():
-        is_marked = typing.get_origin(declared) in (typing.Required, typing.NotRequired)
-        hint = typing.get_args(declared)[0] if is_marked else declared
-        if isinstance(hint, typing.TypeVar):
-            hint = bound.get(hint, hint)
-        elif typing.get_origin(hint) and (variables := getattr(hint, "__parameters__", ())):
-            hint = hint[tuple(bound.get(variable, variable) for variable in variables)]
-        hints[name] = hint
-    return hints
 
 
 def _construct(cls: Any, fields: dict[str, Any]) -> Any:

@@ -12,7 +12,7 @@ import inspect
 import typing
 from annotationlib import Format, ForwardRef, call_evaluate_function, get_annotations  # noqa: TID251
 from collections.abc import Callable, Mapping
-from types import GenericAlias
+from types import GenericAlias, get_original_bases
 from typing import Annotated, Any, Final, Literal, TypeVar, Union
 
 from attrs import evolve, field, frozen
@@ -45,10 +45,30 @@ def type_hints(function: Any, *, keep_text: bool = False) -> dict[str, Any]:
     return {name: hint for name, hint in own_hints(function).items() if keep_text or not isinstance(hint, str)}
 
 
-def field_hints(cls: type) -> dict[str, Any]:
-    """Return the annotations of a class and its bases. One that cannot be resolved is `Any`."""
-    hints = {name: hint for base in reversed(cls.__mro__) for name, hint in own_hints(base).items()}
-    return {name: Any if isinstance(hint, str) else hint for name, hint in hints.items()}
+def field_hints(annotation: Any) -> dict[str, Any]:
+    """Return the annotations of a class and its bases, with their type arguments. An unresolvable one is `Any`."""
+    arguments = _type_arguments(annotation)
+    # A TypedDict has copies of the annotations of its bases, and so needs their arguments too.
+    inherited = {param: value for bound in arguments.values() for param, value in bound.items()}
+    hints = {}
+    for base in reversed((typing.get_origin(annotation) or annotation).__mro__):
+        scope = _Scope({}, {}, inherited | arguments.get(base, {}))
+        for name, hint in own_hints(base).items():
+            hints[name] = Any if isinstance(hint, str) else scope.resolve_part(hint)
+    return hints
+
+
+def _type_arguments(annotation: Any) -> dict[type, dict[Any, Any]]:
+    """Return the values of the type variables of a class, and of each of its bases."""
+    cls = typing.get_origin(annotation) or annotation
+    if not isinstance(cls, type):
+        return {}
+    scope = _Scope(_module_names(cls), _type_params(cls))
+    scope.bind(getattr(cls, "__parameters__", ()), typing.get_args(annotation))
+    arguments = {cls: scope.arguments}
+    for base in get_original_bases(cls):
+        arguments = _type_arguments(scope.resolve_part(base)) | arguments
+    return arguments
 
 
 def own_hints(owner: Any, local_names: Mapping[str, Any] | None = None) -> dict[str, Any]:
@@ -93,8 +113,8 @@ def _type_params(owner: Any) -> dict[str, Any]:
     return {param.__name__: param for param in getattr(owner, "__type_params__", ())}
 
 
-def _deferred(owner: Any, name: str) -> Any:
-    """Return the value of an alias or the default of a type variable, which Python evaluates on first use."""
+def evaluate_deferred(owner: Any, name: str) -> Any:
+    """Return the value of an alias or an option of a type variable, which Python evaluates on first use."""
     try:
         return getattr(owner, f"__{name}__")
     except Exception:
@@ -107,7 +127,7 @@ class _Scope:
 
     module: dict[str, Any]
     names: dict[str, Any]
-    arguments: dict[Any, Any] = field(factory=dict)  # of the generic alias that is being expanded
+    arguments: dict[Any, Any] = field(factory=dict)  # of the generic alias or class that is being read
     entered: tuple[Any, ...] = ()  # the aliases and quoted names that are being expanded; they are `Any` if they recur
 
     def resolve(self, annotation: Any) -> Any:
@@ -121,6 +141,8 @@ class _Scope:
             return self.arguments.get(annotation, annotation)
         if is_alias(annotation):
             return self._expand(origin or annotation, typing.get_args(annotation))
+        if origin is typing.ReadOnly:
+            return self.resolve(annotation.__args__[0])
         if origin is Annotated:
             metadata = [item for item in annotation.__metadata__ if not isinstance(item, ForwardRef)]
             inner = self.resolve_part(annotation.__origin__)
@@ -140,6 +162,15 @@ class _Scope:
         resolved = self.resolve(annotation)
         return Any if resolved is _UNKNOWN else resolved
 
+    def bind(self, params: tuple[Any, ...], given: tuple[Any, ...]) -> None:
+        """Give type variables their arguments, or else their defaults."""
+        if all(isinstance(param, TypeVar) for param in params):
+            self.arguments.update(zip(params, given, strict=False))
+            for param in params[len(given) :]:
+                self.arguments[param] = (
+                    self.resolve_part(evaluate_deferred(param, "default")) if param.has_default() else param
+                )
+
     def _evaluate(self, reference: str | ForwardRef) -> Any:
         if isinstance(reference, str):
             reference = ForwardRef(reference)
@@ -157,9 +188,6 @@ class _Scope:
         params = alias.__type_params__
         if alias in self.entered or not all(isinstance(param, TypeVar) for param in params):
             return _UNKNOWN
-        arguments = dict(zip(params, map(self.resolve_part, given), strict=False))
-        scope = _Scope(_module_names(alias), _type_params(alias), arguments, (*self.entered, alias))
-        for param in params[len(given) :]:
-            if param.has_default():
-                arguments[param] = scope.resolve_part(_deferred(param, "default"))
-        return scope.resolve(_deferred(alias, "value"))
+        scope = _Scope(_module_names(alias), _type_params(alias), entered=(*self.entered, alias))
+        scope.bind(params, tuple(map(self.resolve_part, given)))
+        return scope.resolve(evaluate_deferred(alias, "value"))

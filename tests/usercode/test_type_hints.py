@@ -8,6 +8,7 @@ from decimal import Decimal
 
 import pytest
 
+from graft.plan.python_types import annotated_type, part_type
 from graft.usercode.by_value.pickling import store_task
 from graft.usercode.functions import inspect_function, resolve
 from graft.usercode.signatures import signature_of
@@ -17,7 +18,7 @@ import functools, typing
 from dataclasses import dataclass
 from datetime import date
 from decimal import Decimal
-from typing import TYPE_CHECKING, Annotated, NamedTuple, NotRequired, Optional, TypedDict
+from typing import TYPE_CHECKING, Annotated, NamedTuple, NotRequired, Optional, ReadOnly, TypedDict
 import attrs, msgspec
 from graft import task
 if TYPE_CHECKING:
@@ -112,6 +113,37 @@ def step(row: Row, pair: Pair): ...
     assert step.bind({"row": {"amount": "1.10"}, "pair": ["1.10", 1]}) == {"row": {"amount": ONE}, "pair": (ONE, 1)}
 
 
+@pytest.mark.parametrize(
+    ("source", "annotation"),
+    [
+        ("@dataclass\nclass Row[T]: amount: T", "Row[Money]"),
+        ("@dataclass\nclass Row[T = Money]: amount: T", "Row"),
+        ("@dataclass\nclass Base[T]: amount: T\nclass Row(Base[Money]): log: Logger", "Row"),
+        ("@dataclass\nclass Base[T]: amount: T\nclass Row[U, T](Base[U]): ...", "Row[Money, int]"),
+        ("class Row[T = Money](NamedTuple): amount: T", "Row"),
+        ("class Row(TypedDict): amount: ReadOnly[Money]", "Row"),
+        ("class Row[T](TypedDict): amount: ReadOnly[NotRequired[T]]", "Row[Money]"),
+        ("class Base[T](TypedDict): amount: T\nclass Row(Base[Money]): ...", "Row"),
+    ],
+)
+def test_the_field_of_a_generic_record_has_the_type_of_its_argument(load, source, annotation):
+    step = load(f"{source}\ndef step(row: {annotation}): ...")
+    row = step.bind({"row": ["1.10"] if "NamedTuple" in source else {"amount": "1.10"}})["row"]
+    assert (row["amount"] if isinstance(row, dict) else row.amount) == ONE
+    assert part_type(annotated_type(step.params["row"].annotation), "amount").name == "Decimal"
+
+
+def test_a_generic_result_may_contain_itself_with_other_arguments_that_are_not_hashable(load):
+    step = load("""
+@dataclass
+class Row[T]:
+    amount: T
+    rest: "Row[list[T]] | None"
+def step() -> Row[Annotated[Money, ["gross"]]]: ...
+""")
+    assert part_type(annotated_type(step.returns), "amount").name == "Decimal"
+
+
 @pytest.mark.parametrize("annotation", ["Context", "Context | None", "Optional[Context]", "graft.Context"])
 def test_an_unresolvable_context_is_recognized_by_name(load, annotation):
     step = load(f"def step(run: {annotation}, amount: Decimal): ...")
@@ -123,7 +155,7 @@ def test_decorated_and_generic_functions_and_class_nodes(load):
 def logged(function):
     return functools.wraps(function)(lambda **arguments: function(**arguments))
 @logged
-def step[T](pair: tuple[T, Money], log: Logger | None = None): ...
+def step[T: Logger](pair: tuple[T, Money], log: Logger | None = None): ...
 """)
     assert wrapped.bind({"pair": [1, "1.10"]}) == {"pair": (1, ONE)}
     node = load("""

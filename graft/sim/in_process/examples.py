@@ -19,7 +19,7 @@ from uuid import UUID
 import msgspec
 
 from graft.errors import UsageError
-from graft.plan.python_types import field_annotations, is_model, unwrap_annotation
+from graft.plan.python_types import bound_annotations, is_model, unwrap_annotation
 from graft.sim.exception_classes import classes_named
 from graft.usercode.functions import inspect_function
 from graft.usercode.node_result import NodeResult
@@ -84,7 +84,7 @@ def example_of(annotation: Any, number: int = 1, choose: Chooser = first, level:
         raise TypeError(f"{annotation} is not supported")
 
     # Records come before collections, because a `TypedDict` is also a mapping.
-    if (fields := field_annotations(cls)) is not None:
+    if (fields := bound_annotations(annotation)) is not None:
         return _record_example(cls, fields, part)
     return _collection_example(cls, args, () if is_deepest else (1, 2), part)
 

@@ -31,7 +31,7 @@ from graft.usercode.by_value import origins
 from graft.usercode.by_value.files import DIRECTORY, Header, target_of, write_task
 from graft.usercode.by_value.loading import restore_code, restore_decorated, restore_lazy_import, restore_lru_cache
 from graft.utilities.lazy_imports import global_value, is_lazy_import, lazy_path
-from graft.utilities.type_hints import expand_aliases, own_hints
+from graft.utilities.type_hints import evaluate_deferred, expand_aliases, own_hints
 from graft.values.defaults import fields_of
 from graft.values.registry import registered
 
@@ -245,8 +245,11 @@ def _reduce_special(value: Any) -> Any:
         return functools.partial(typing.TypeAliasType, type_params=params), (value.__name__, expanded)
     if isinstance(value, ForwardRef):  # without the globals of its module
         return ForwardRef, (value.__forward_arg__,)
-    if isinstance(value, typing.TypeVar) and not origins.is_importable_module(value.__module__):
-        return functools.partial(typing.TypeVar, bound=value.__bound__), (value.__name__, *value.__constraints__)
+    if isinstance(value, typing.TypeVar) and (
+        value.__infer_variance__ or not origins.is_importable_module(value.__module__)
+    ):
+        options = {name: evaluate_deferred(value, name) for name in ("bound", "default")}
+        return functools.partial(typing.TypeVar, **options), (value.__name__, *evaluate_deferred(value, "constraints"))
     if isinstance(value, functools.cached_property):
         return type(value), (value.func,), {"attrname": value.attrname}
     if isinstance(value, _STRUCT_FIELD):
