@@ -1,5 +1,8 @@
 """`graft deploy` warns about the local modules that a flow imports, but that are not in its bundle."""
 
+import subprocess
+import sys
+
 import pytest
 
 FLOW = """
@@ -34,3 +37,12 @@ def test_a_module_outside_the_bundle_is_reported_until_it_is_included(graft, wri
     assert f"skipped Python code that the flow may import: {module} (" in result.err
     write("project/.graftignore", "")
     assert "skipped" not in graft("deploy", "project/flows/quotes.py").err
+
+
+def test_the_command_itself_is_not_reported_for_a_flow_that_uses_multiprocessing(write, tmp_path):
+    write("project/quotes.py", FLOW.format(top="import multiprocessing", body="pass"))
+    write("project/sibling.py", "")
+    command = write("bin/graft", "from graft.cli import main; raise SystemExit(main())")
+    arguments = [sys.executable, command, "deploy", "project/quotes.py", "--data", "data"]
+    result = subprocess.run(arguments, cwd=tmp_path, capture_output=True, text=True, check=True)
+    assert "skipped" not in result.stderr
