@@ -22,18 +22,22 @@ import attrs
 import msgspec
 import pydantic
 import pydantic_core
+from django.utils.functional import Promise, lazy
 
 from graft.async_flows.exceptions import step_exception, store_exception
 from graft.async_flows.values.unrecorded import Unrecorded
 from graft.plan import ErrorRecord
+from graft.plan.python_types import DICTS, FROZENDICT
 from graft.values import CodecError, Decoder, Encoder
 
+lazy_text = lazy(str, str)  # like `gettext_lazy`
 T = typing.TypeVar("T")
 NAMES = ["debit", "credit", "name", "tags", "when"]
 KINDS = ["namedtuple", "dataclass", "slots", "attrs", "struct", "model", "enum", "flag"]
 CHANGES = ["none", "reorder", "add_default", "add_required", "remove", "rename"]
 HARMLESS = ["none", "reorder", "add_default"]
 ADDED = "added"  # the field or member that an upgrade adds
+PLAIN = (str, int, bytes, type(lazy_text("")))
 
 
 class Page[T](pydantic.BaseModel):
@@ -123,6 +127,8 @@ class Generator:
                 lambda: tuple(self.some(self.key, depth - 1)),
                 lambda: frozenset(self.some(self.key, depth - 1)),
             ]
+            if FROZENDICT:
+                choices.append(lambda: FROZENDICT({key: self.key(0) for key in self.some(self.key, depth - 1)}))
         return self.rng.choice(choices)()
 
     def some(self, make, *arguments):
@@ -140,9 +146,10 @@ class Generator:
             lambda: self.some(self.value, depth),
             lambda: deque(self.some(self.value, depth), 9),
             lambda: set(self.some(self.key) + self.some(self.word)),
-            lambda: self.rng.choice([dict, OrderedDict])(self.table(depth)),
+            lambda: self.rng.choice([*DICTS, OrderedDict])(self.table(depth)),
             lambda: defaultdict(set, self.table(depth)),
             lambda: Counter(self.some(self.word)),
+            lambda: lazy_text(self.word()),
             lambda: Page[argument](items=self.value(depth)),
             lambda: Page[self.run_time_class("model")](items=None),
             lambda: Tagged(tags=self.some(self.word)),
@@ -245,6 +252,8 @@ def observe(value, *, with_order, seen):
     def part(inner):
         return observe(inner, with_order=with_order, seen=seen)
 
+    if isinstance(value, Promise):  # Django's lazy text is stored as text.
+        value = str(value)
     cls = type(value)
     name = [cls.__name__, getattr(cls, "version", None)]
     if cls is Unrecorded or isinstance(value, type(threading.Lock())):
@@ -260,7 +269,7 @@ def observe(value, *, with_order, seen):
     if isinstance(value, (set, frozenset)):
         members = [part(member) for member in value]
         return [name, members if with_order else sorted(members, key=json.dumps)]
-    if isinstance(value, dict):
+    if isinstance(value, DICTS):
         return [name, repr(getattr(value, "default_factory", None)), [list(map(part, item)) for item in value.items()]]
     if isinstance(value, (list, tuple, deque)):
         return [name, getattr(value, "maxlen", None), list(map(part, value))]
@@ -281,7 +290,7 @@ def observe_exception(error, part, seen, with_order):
         observed["message"] = str(error)
     if isinstance(error, pydantic.ValidationError):
         observed["errors"] = part(error.errors())
-    elif type(error).__module__ != __name__ and all(type(argument) in (str, int, bytes) for argument in error.args):
+    elif type(error).__module__ != __name__ and all(type(argument) in PLAIN for argument in error.args):
         observed["message"] = str(error)
     return observed
 

@@ -40,6 +40,9 @@ def expand_command(command: Template, keys: Mapping[str, Any]) -> tuple[str, dic
         # Numbered, so that renaming a variable of the flow changes neither its plan nor a recorded call.
         name = f"{VALUE_PREFIX}{len(values) + 1}"
         values[name] = _formatted(part)
+        if isinstance(values[name], list | tuple | set | Mapping | Template | None):
+            hint = "convert it to a string, or pass a list of arguments to `exec_`"
+            raise Misuse(f"`{{{part.expression}}}` is not one word", hint, code="GR604")
         script += f'"${name}"'
 
     key = "env_" if "env_" in keys else "env"

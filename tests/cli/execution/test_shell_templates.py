@@ -43,6 +43,7 @@ def test_each_value_arrives_as_one_word(graft, write, kind):
         ("shell(t'touch ran ${price}')", "after `$`"),
         ("shell(t'touch ran $(({price} + 1))')", "inside arithmetic"),
         ("shell(t'print({price})', shell=['python3', '-c'])", "needs a POSIX shell"),
+        ("shell(t'touch ran {[price]}')", "`{[price]}` is not one word"),
         ("shell('touch ran', stdin=t'{price}')", "only the command of `shell`"),
     ],
 )
