@@ -8,6 +8,7 @@ tests/transport/test_loop.py covers each one:
   written in C and unaware of Trio.
 - Python has renamed or removed two classes that trio-asyncio subclasses, and its C tasks need the thread's running loop
   to be set (https://github.com/python-trio/trio-asyncio/issues/160).
+- The transports of Python 3.15 pass a `context` to two methods that trio-asyncio overrides.
 
 Python 3.16 removes policies. Only mDNS discovery needs trio-asyncio, for zeroconf.
 """
@@ -54,11 +55,24 @@ def _patch_running_loop() -> None:
     handle_class._run = run
 
 
+def _ignore_context(name: str) -> None:
+    """Let a method of the loop accept `context`. Its callback runs in a copy of the caller's context instead."""
+    loop_class = trio_asyncio.BaseTrioEventLoop
+    original = getattr(loop_class, name)
+
+    def method(*args: Any, context: object = None, **options: Any) -> Any:
+        return original(*args, **options)
+
+    setattr(loop_class, name, method)
+
+
 with warnings.catch_warnings():
     warnings.simplefilter("ignore", DeprecationWarning)
     with _removed_names():
         import trio_asyncio
     _patch_running_loop()
+    _ignore_context("_add_reader")
+    _ignore_context("_add_writer")
     trio_asyncio._loop._FakedPolicy.policy = trio_asyncio._loop._original_policy
 
 if (_grpclib := sys.modules.get("grpclib.utils")) is not None:

@@ -21,7 +21,7 @@ from graft.api.starts import Start
 from graft.cli.commands.inspection import inbox
 from graft.client import Client
 from graft.config import Settings
-from graft.engine.commands import CLUSTER_VERSION, FLOOR_VERSION
+from graft.engine.commands import CLUSTER_VERSION, FLOOR_VERSION, RULES
 from graft.engine.driver.host import MAX_WAITING_BYTES
 from graft.errors import GraftError, NotReady, Rejected, StorageError, Unreachable, UsageError
 from graft.member.embedded.engine import open_embedded
@@ -597,9 +597,9 @@ async def test_the_first_run_at_a_new_version_has_its_rules(field, monkeypatch, 
     async with field.open("a", "a", **{"engine.lease": "120s"}) as serving, field.client("a") as client:
         state = serving.member.host.engine.state
         if is_upgraded:
-            assert not state.meta.is_strict(state.meta.next_run)
+            assert state.meta.rules < RULES
             await client.raise_version()
-        assert state.meta.is_strict(state.meta.next_run)
+        assert state.meta.rules == RULES
 
 
 async def raised_to(client: Client, version: int) -> None:
