@@ -19,7 +19,7 @@ from graft.api.runs import EventView, RunSummary
 from graft.api.wire import decode_value, unpack
 from graft.client.failover import is_transient
 from graft.client.link import Link
-from graft.errors import ExpressionError, GraftError, Rejected, UsageError
+from graft.errors import ExpressionError, GraftError, Rejected
 from graft.plan.codec import frozen as without_lists
 from graft.statuses import FINAL
 from graft.transport.channel import Channel
@@ -200,17 +200,6 @@ def _list_request(query: RunQuery, read: pb.Read) -> pb.ListRequest:
     )
 
 
-async def _fetch_runs(
-    fetch: Callable[[pb.ListRequest], Awaitable[pb.ListReply]], request: pb.ListRequest
-) -> pb.ListReply:
-    try:
-        return await fetch(request)
-    except UsageError as error:
-        if any(f"unknown name `{name}`" in error.message for name in FIELDS):
-            error.hint = "the connected member runs an older version of Graft, which lacks this filter"
-        raise
-
-
 async def find_page(
     fetch: Callable[[pb.ListRequest], Awaitable[pb.ListReply]],
     query: RunQuery,
@@ -220,7 +209,7 @@ async def find_page(
 ) -> RunPage:
     request = _list_request(query, read)
     request.limit, request.below = limit, below or 0
-    reply = await _fetch_runs(fetch, request)
+    reply = await fetch(request)
     runs, params = [unpack(RunSummary, run) for run in reply.runs], decode_value(reply.params) or {}
     return RunPage(runs, None if reply.below == END else reply.below, params)
 
@@ -233,7 +222,7 @@ async def find_runs(
     remaining = NO_LIMIT if limit is None else limit
     while remaining > 0 and request.below != END:
         request.limit = min(PAGE, remaining)
-        reply = await _fetch_runs(fetch, request)
+        reply = await fetch(request)
         for run in reply.runs:
             yield unpack(RunSummary, run)  # noqa: ASYNC119 - closed by its caller
         remaining -= len(reply.runs)

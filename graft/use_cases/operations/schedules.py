@@ -117,9 +117,7 @@ async def find_schedule(reader: RunReader, name: str) -> ScheduleView:
 
 
 def to_declaration(schedule: ScheduleView) -> DeclaredSchedule:
-    """Return the declaration of a stored schedule. From a member of the previous release, it has only its timing."""
-    from graft.plan.deployment import DeclaredSchedule, decode_schedule
+    """Return the declaration of a stored schedule, whose view must not be brief."""
+    from graft.plan.deployment import decode_schedule
 
-    if schedule.rule:
-        return decode_schedule(schedule.rule.encode())
-    return DeclaredSchedule(schedule.name, schedule.cron, schedule.tz, schedule.every_ms)
+    return decode_schedule(schedule.rule.encode())
