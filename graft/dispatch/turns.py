@@ -33,6 +33,7 @@ from graft.engine.commands import TURN_WAIT, UnpauseRun
 from graft.engine.driver.host import Host
 from graft.engine.driver.observer import MemberObserver
 from graft.engine.records import Run
+from graft.engine.registries.carried_files import is_running
 from graft.engine.state import State
 from graft.engine.turn_waits import is_working
 from graft.errors import GraftError
@@ -227,7 +228,7 @@ class Turns(Stage, MemberObserver):
         owner = queue.owner
         if owner is not None and owner.checked is not None and not owner.checked.is_set():
             return owner.run
-        queue.returned = {attempt for attempt in queue.returned if _is_running(state, *attempt)}
+        queue.returned = {attempt for attempt in queue.returned if is_running(state, *attempt)}
         while queue.runs:
             number = next(iter(queue.runs))
             run = state.runs.get(number)
@@ -301,11 +302,6 @@ def _needs_check(run: Run, previous: Turn) -> bool:
         return previous.has_conflict
     # A run that has started since can have lost nothing.
     return previous.needs_listing or previous.until_ns > run.started_wall * 10**6
-
-
-def _is_running(state: State, key: StepKey, token: int) -> bool:
-    step = state.steps.get(key)
-    return step is not None and bool(step.member) and step.token == token
 
 
 def _allows_overlap(plan: Plan) -> bool:
