@@ -6,10 +6,11 @@ import pytest
 
 from graft.engine import items
 from graft.engine.commands import AttemptSettled, Hit, RemoveRuns, ReuseResults, SweepRun
-from graft.engine.registries.cache import decode_result, is_result, result_key, value_key_of
+from graft.engine.registries.cache import decode_result, result_key, value_key_of
 from graft.ids import KeyParts
 from graft.plan import Cache, ForEach
 from graft.plan.records import part_problem
+from tests.simulators.engine.harness import is_result
 from tests.support.engines import EngineHarness, flow, task
 
 TTL_MS = 1000

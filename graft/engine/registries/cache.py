@@ -53,11 +53,6 @@ class CachedResult:
     replaces: tuple[str, ...] = ()  # a dependency that had changed, and the run and path of the entry that it replaced
 
 
-def is_result(table: str, key: bytes) -> bool:
-    """Return whether a row holds cache metadata."""
-    return table == Meta.table and RESULTS[0] <= key < RESULTS[1]
-
-
 def node_prefix(node: str) -> bytes:
     """Return the key prefix of a node's cached results."""
     return RESULTS[0] + digest(node.encode()).to_bytes(NODE_BYTES, "big")

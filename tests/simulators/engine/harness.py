@@ -54,6 +54,7 @@ from graft.engine.records import (
     DROPPED,
     NONE,
     REMOVED,
+    RESULTS,
     RUN_TABLES,
     UNDO,
     ClusterConfig,
@@ -70,7 +71,7 @@ from graft.engine.records import (
     template_key,
     value_key,
 )
-from graft.engine.registries.cache import decode_result, is_result, result_key, value_key_of
+from graft.engine.registries.cache import decode_result, result_key, value_key_of
 from graft.engine.registries.schedules import target
 from graft.engine.replay_rules import PLAIN_COUNT_RULES, UNDO_CACHE_RULES
 from graft.engine.scheduler.placement import unmet_requirements
@@ -239,6 +240,11 @@ class CacheModel:
             assert (
                 CacheEntry(stored["values", value_key_of(key)], entry.created_at, entry.until) == self.entries[key]
             ), f"{entry}"
+
+
+def is_result(table: str, key: bytes) -> bool:
+    """Return whether a row holds cache metadata."""
+    return table == "meta" and RESULTS[0] <= key < RESULTS[1]
 
 
 @lru_cache(maxsize=64)
