@@ -8,15 +8,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Final, get_args
+from typing import Any, Final, get_args
 
 from attrs import field, frozen
 
+from graft.plan import Plan
 from graft.plan.calls import signal_text
 from graft.statuses import REQUEST_PREFIX
-
-if TYPE_CHECKING:
-    from graft.plan import Plan
 
 ALL_STEPS: Final = "*"
 """The `path` of a retry or an upgrade that repeats every step, without the cache and with new idempotency keys."""

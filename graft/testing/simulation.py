@@ -12,7 +12,7 @@ from inspect import Signature, iscoroutinefunction
 from itertools import tee
 from pathlib import Path
 from traceback import extract_tb
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from attrs import define, evolve, field, frozen
 
@@ -28,7 +28,7 @@ from graft.sim.tiers import CORE, FULL, choose_tier, make_tier
 from graft.testing.confined_calls import call_confined
 from graft.testing.monkeypatches import IgnoredPatch, Monkeypatches
 from graft.testing.notices import report_notice
-from graft.use_cases.simulation.advice import advise, explain_errors, explain_finding
+from graft.use_cases.simulation.advice import FlowDecl, advise, explain_errors, explain_finding
 from graft.use_cases.simulation.app_settings import compile_with_settings
 from graft.use_cases.simulation.database_urls import working_urls
 from graft.use_cases.simulation.declarations import check_services, declared_services
@@ -37,9 +37,6 @@ from graft.use_cases.simulation.mocked_flows import NamedFlow
 from graft.use_cases.simulation.other_flows import with_other_flows
 from graft.use_cases.simulation.recorded_mocks import apply_mocks, load_mocks
 from graft.utilities.type_hints import signature
-
-if TYPE_CHECKING:
-    from graft.use_cases.simulation.advice import FlowDecl
 
 
 @frozen(eq=False)
