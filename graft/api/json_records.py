@@ -40,7 +40,7 @@ NULL_IF_EMPTY: Final = frozenset(
 )
 OMITTED: Final = frozenset(
     {"idle", "is_left", "plan", "plan_hash", "flow_base", "steps", "counts"}  # run fields; steps are separate objects
-    | {"hinted_outputs", "is_log_empty", "templates", "exception", "start_nonce"}
+    | {"hinted_outputs", "is_log_empty", "templates", "exception", "start_nonce", "problems_digest"}
     | {"rule"}  # of a schedule
     | {"children", "has_out", "left_out"}  # step fields
     | {"template", "is_cleanup"}  # call fields

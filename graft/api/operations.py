@@ -163,7 +163,7 @@ class Dismiss:
 
     run_id: str
     reason: str = ""
-    generation: int = field(default=0, kw_only=True)  # as in `Retry`
+    problems_digest: str = field(default="", kw_only=True)
 
 
 Operation = (

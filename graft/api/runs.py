@@ -219,6 +219,7 @@ class RunSummary:
         start_nonce: The `Start.nonce` of the start that created it, or 0.
         error_type: The type of its error, which filters compare as `error.type`.
         tenant: The tenant that it was started for, if any.
+        problems_digest: A name for its failure and its notices, to pass to `Client.dismiss`.
     """
 
     run_id: str
@@ -250,6 +251,7 @@ class RunSummary:
     start_nonce: int = field(default=0, kw_only=True)
     error_type: str = field(default="", kw_only=True)
     tenant: str = field(default="", kw_only=True)
+    problems_digest: str = field(default="", kw_only=True)
 
     @property
     def condition(self) -> str:
@@ -472,7 +474,7 @@ class InboxItem:
             step, and for a `parked` one that is the function of an async flow, which cannot be resolved.
         has_conversation: For an approval, True if the flow that asks for it has run an agent.
         is_notice: True if the run does not wait for the item, and may have ended. `Client.dismiss` clears it.
-        generation: For a notice, the run's generation, to pass to `Client.dismiss`.
+        problems_digest: For a notice, that of its run, to pass to `Client.dismiss`.
         message_path: For an `exception`, the step whose message `Client.reject` can reject, if there is one.
             A finished step that may have taken effect has the kind `possible_effect` if it is `once`, and
             `not_undone` if it has an undo. It has `unused_result` if it took effect, but its flow lacks the result.
@@ -494,7 +496,7 @@ class InboxItem:
     has_conversation: bool = False
     is_notice: bool = False
     message_path: str = ""
-    generation: int = 0
+    problems_digest: str = ""
 
 
 @frozen

@@ -445,7 +445,7 @@ class LocalService(StateReader):
             case operations.ChooseKeys(run_id, keys, reason, force):
                 await runs.choose_keys(run_id, keys, reason, force=force, by=user)
             case operations.Dismiss(run_id, reason):
-                await runs.dismiss(run_id, reason, generation=operation.generation, by=user)
+                await runs.dismiss(run_id, reason, digest=operation.problems_digest, by=user)
             case _:
                 assert_never(operation)
 

@@ -1,5 +1,7 @@
 """The retry, pause and dismissal of many runs while they change, fail again and await each other."""
 
+from contextlib import suppress
+
 import pytest
 import trio
 
@@ -119,9 +121,51 @@ async def test_a_failure_that_was_not_previewed_is_spared(local, action):
     skipped = dict.fromkeys(["early", "late", "dismissed"], "skipped")
     assert await outcomes(service, selection) == skipped | {"same": "done"}
     assert [(local.view(name).generation, local.view(name).dismissed) for name in ("early", "late")] == [(2, "")] * 2
-    for operation in (Retry, Dismiss):
-        with pytest.raises(RunConflict, match="generation 2, not 1"):
-            await LocalService(local.runs).submit(operation("late", generation=1))
+    with pytest.raises(RunConflict, match="generation 2, not 1"):
+        await LocalService(local.runs).submit(Retry("late", generation=1))
+
+
+@task
+async def book() -> None:
+    raise TimeoutError
+
+
+@flow
+async def doubtful():
+    for name in ("first", "second"):
+        with suppress(TimeoutError):
+            await book().undo(work, "refund")
+        await signal(name)
+    raise KeyError
+
+
+@pytest.mark.parametrize("news", ["notice", "failure"])
+async def test_a_dismissal_spares_a_newer_problem_of_the_same_generation(local, news):
+    service = Intercepted(local.runs)
+    await local.start(doubtful)
+    await local.reach("first")
+
+    async def advance(run_id="r"):
+        if "second" in local.statuses():
+            await local.runs.signal("r", "second", None)
+            await local.end()
+        else:
+            await local.runs.signal("r", "first", None)
+            await local.reach("second")
+
+    if news == "failure":
+        await advance()
+    seen = next(item for item in await service.inbox("r") if item.is_notice)
+    selection = await select_runs(service, dismiss_action("", live=True), RunQuery())
+    service.before = advance
+    assert await outcomes(service, selection) == {"r": "skipped"}
+    assert (len(local.view().notices), local.view().dismissed) == (2, "")
+
+    service = LocalService(local.runs)
+    with pytest.raises(RunConflict, match="has changed since you saw it"):
+        await service.submit(Dismiss("r", problems_digest=seen.problems_digest))
+    await service.submit(Dismiss("r", problems_digest=local.view().problems_digest))
+    assert (local.view().notices, bool(local.view().dismissed)) == ((), news == "failure")
 
 
 async def test_settled_runs_are_retried_only_on_request(local):

@@ -2,10 +2,14 @@
 
 import pytest
 
+from graft.api.deployments import Deploy
 from graft.api.inspection import RetryQuery
+from graft.api.repairs import StaleCheck
 from graft.errors import RunConflict
 from graft.plan import encode
 from graft.service.local import LocalService
+from graft.use_cases.bulk.actions import retry_action
+from graft.use_cases.repairs.planner import Planner
 from tests.async_flows.sites import local, steady_clock  # noqa: F401
 from tests.async_flows.test_upgrades import project  # noqa: F401
 
@@ -67,6 +71,15 @@ async def test_new_code_gets_the_message_only_after_a_bug(local, project, line, 
     assert (len(effect.repeated_messages), len(effect.dropped_messages)) == ((1, 0) if cents == 1 else (0, 1))
     await project.upgrade(local, *source("pass", is_nested))
     assert await received(local) == cents
+
+
+async def test_a_bulk_retry_on_new_code_announces_the_redelivery(local, project):
+    await fail(local, project, TYPO)
+    service = LocalService(local.runs)
+    await service.deploy(Deploy(*project.compile(*source("pass"))))
+    result = await retry_action("", Planner(StaleCheck()), version=0).apply(service, await service.summary("r"))
+    assert [text.partition(" (")[0] for text in result.warnings] == ["run r: the retry delivers the signal `paid`"]
+    assert await local.result() == 1
 
 
 async def test_the_same_code_waits_for_a_new_message(local, project):

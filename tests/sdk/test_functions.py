@@ -75,6 +75,53 @@ def test_retry_uses_a_redefined_task(flows):
         graft.run(version(2), {"unused": 1}, id="edited")
 
 
+def test_retry_with_a_redefined_task_repeats_only_the_named_item(flows):
+    def version(divisor):
+        @graft.task
+        def send(name: str) -> int:
+            with open("sent", "a") as file:
+                file.write(name)
+            return 1
+
+        @graft.task
+        def average(counts: list[int]) -> int:
+            return sum(counts) // divisor
+
+        @graft.flow
+        def mails():
+            return average(send.map(["a", "b"]))
+
+        return mails
+
+    with pytest.raises(graft.RunFailed):
+        graft.run(version(0), id="mails")
+    (run := graft.get_run("mails", version(2))).retry("send[1]")
+    assert (run.result(), sorted(Path("sent").read_text())) == (1, ["a", "b", "b"])
+
+
+def test_retry_with_a_redefined_task_continues_another_parked_step(flows):
+    def version(factor):
+        @graft.task(retry=graft.Retry(attempts=1, then="pause"))
+        def read() -> int:
+            return int(Path("number").read_text())
+
+        @graft.task
+        def scale(number: int) -> int:
+            return number * factor
+
+        @graft.flow
+        def scaled():
+            return scale(read())
+
+        return scaled
+
+    with pytest.raises(graft.RunBlocked):
+        graft.run(version(1), id="scaled")
+    Path("number").write_text("3")
+    (run := graft.get_run("scaled", version(2))).retry()
+    assert run.result() == 6
+
+
 @pytest.mark.slow
 def test_bad_calls(flows):
     graft.run(flows.inverse, {"number": 2}, id="taken")

@@ -33,7 +33,7 @@ from graft.reasons import parse_reason
 from graft.service.queries.deferred_failures import failure_warning
 from graft.service.queries.missing_workers import describe_absence, unserved_lines
 from graft.service.queries.result_use import expected_result
-from graft.service.queries.run_views import notice_path, step_reason
+from graft.service.queries.run_views import digest_problems, notice_path, step_reason
 from graft.statuses import (
     FINAL,
     GAVE_UP,
@@ -135,7 +135,7 @@ def run_notices(paths: Paths, runs: Iterable[Run]) -> Iterator[InboxItem]:
             path = notice_path(paths, run, notice)
             returns = "any" if notice.kind == POSSIBLE_EFFECT else ""
             item = InboxItem(run.id, run.name, path, notice.kind, notice.text, notice.since, returns=returns)
-            yield evolve(item, is_notice=True, generation=run.generation)
+            yield evolve(item, is_notice=True, problems_digest=digest_problems(run))
 
 
 def paused_firings(view: StateView, schedules: Iterable[Schedule]) -> Iterator[InboxItem]:

@@ -215,7 +215,15 @@ def summary(run: Run, waiting: str | None = None, awaited_run: str = "", *, is_p
         start_nonce=run.nonce,
         error_type=error_type(run.error),
         tenant=run.tenant,
+        problems_digest=digest_problems(run),
     )
+
+
+def digest_problems(run: Run) -> str:
+    """Return a name for the failure and the notices that a dismissal would clear, or "" if there are none."""
+    failure = run.generation if run.status in BAD and not run.dismissed else 0
+    last_notice = max((notice.log_index for notice in run.notices), default=0)
+    return f"{failure}-{last_notice}" if failure or last_notice else ""
 
 
 def notice_path(paths: Paths, run: Run, notice: Notice) -> str:

@@ -99,7 +99,7 @@ def dismiss_action(reason: str, *, live: bool) -> BulkAction:
         return run.has_notices if live else run.status in BAD
 
     async def apply(service: Service, run: RunSummary) -> RunResult:
-        await service.submit(Dismiss(run.run_id, reason, generation=run.generation))
+        await service.submit(Dismiss(run.run_id, reason, problems_digest=run.problems_digest))
         return RunResult(run.run_id, DONE)
 
     return BulkAction(
@@ -110,7 +110,7 @@ def dismiss_action(reason: str, *, live: bool) -> BulkAction:
         accepts=accepts,
         condition=None if live else FAILING,
         live=live,
-        identity=lambda run: run.generation,
+        identity=lambda run: (run.generation, run.problems_digest),
     )
 
 
@@ -208,13 +208,13 @@ def retry_action(
     async def apply(service: Service, run: RunSummary) -> RunResult:
         if await joint_retries.includes(service, run):
             return RunResult(run.run_id, LEFT_TO_STARTER)
-        view = await service.get(run.run_id, brief=True)
-        warnings = [f"run {run.run_id}: {text}" for text in await read_rewind_warnings(service, view, None)]
         retry = Retry(run.run_id, None, reason, force, generation=run.generation)
-        if run.app and not live and version is None:
-            await service.submit(retry)  # It has no files that could be stale, so this saves two reads.
-            return RunResult(run.run_id, DONE, warnings=warnings)
+        if run.app and not live and version is None:  # It has no files that could be stale, so this saves two reads.
+            warnings = await read_rewind_warnings(service, await service.get(run.run_id, brief=True), None)
+            await service.submit(retry)
+            return RunResult(run.run_id, DONE, warnings=[f"run {run.run_id}: {text}" for text in warnings])
         plan = await planner.plan(service, retry, version, is_shown=False)
+        warnings = [f"run {run.run_id}: {text}" for text in await plan.read_warnings(service)]
         await carry_out(service, plan)
         return RunResult(run.run_id, DONE, warnings=[*warnings, *retry_warnings(plan.stale.kept, run.run_id, flags)])
 

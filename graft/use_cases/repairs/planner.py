@@ -11,6 +11,7 @@ A retry on another version is one `Upgrade`, which reopens a finished run as a r
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 from tempfile import TemporaryDirectory, mkdtemp
 
@@ -33,6 +34,7 @@ from graft.use_cases.repairs.changed_flows import FlowNotice, find_flow_edit, re
 from graft.use_cases.repairs.overwrites import accept_files
 from graft.use_cases.repairs.parked import parked_steps
 from graft.use_cases.repairs.retry_preview import check_retry, read_for_retry, read_plan, read_retry_effect
+from graft.use_cases.repairs.rewind_warnings import read_rewind_warnings, rewind_warnings
 from graft.use_cases.repairs.stale_steps import (
     StaleSteps,
     describe_changes,
@@ -49,7 +51,7 @@ class RepairPlan:
     Attributes:
         request: What the user has asked for, without the stale steps.
         run: The run as it was when the plan was made.
-        version: The version to which a retry moves the run, if any.
+        version: The version to which a retry moves the run, if any. `keep` is as in the upgrade to it.
         number: The number of that version, if the user has named a deployed one.
         edit: The change to the flow's file that a retry would ignore.
         keeps_stale: True if the user has chosen to keep stale steps, including any that only the run itself would find.
@@ -61,6 +63,7 @@ class RepairPlan:
     version: Deploy | None = None
     number: int = 0
     edit: FlowNotice | None = None
+    keep: Sequence[str] = ()
     keeps_stale: bool = False
 
     @property
@@ -90,6 +93,16 @@ class RepairPlan:
         else:
             self.stale.check(self.run.run_id)
 
+    async def read_warnings(self, reader: RunReader) -> list[str]:
+        """Return what to report about the run's messages and cleanup. Call this before the repair."""
+        is_finished = self.run.status in FINAL
+        if is_finished and self.stale.effect.generation:
+            return list(rewind_warnings(self.run, self.stale.effect))
+        # Unlike a retry, the upgrade of a parked run does not go back past a message that the flow has handled.
+        if isinstance(self.request, Resume) or (isinstance(self.request, Upgrade) and not is_finished):
+            return []
+        return await read_rewind_warnings(reader, self.run, self.request.path)
+
     def on_base(self, base: str) -> RepairPlan:
         """Return the plan of an upgrade with the base that its files have got by being uploaded or pinned."""
         assert isinstance(self.request, Upgrade)
@@ -116,6 +129,7 @@ class Planner:
         request: Resume | Retry | Upgrade,
         version: Deploy | int | None = None,
         *,
+        keep: Sequence[str] = (),
         run: RunView | None = None,
         is_shown: bool = True,
     ) -> RepairPlan:
@@ -123,10 +137,11 @@ class Planner:
 
         Args:
             version: For a retry, the version to use: a flow, the number of a deployed one, or 0 for the current one.
+            keep: The nodes that keep their results although that version changes them.
             run: For an upgrade, the run, if the caller has read it.
             is_shown: False if nobody previews or confirms the plan. A run that cannot be stale is then not read whole.
         """
-        plan = await self._plan(reader, request, version, run, is_shown=is_shown)
+        plan = await self._plan(reader, request, version, keep, run, is_shown=is_shown)
         # A resume of a run that is not paused only follows it.
         is_choice = self._check.policy == "keep" and bool(plan.run.paused or not isinstance(request, Resume))
         return evolve(plan, keeps_stale=is_choice or (isinstance(request, Upgrade) and bool(request.keep)))
@@ -136,6 +151,7 @@ class Planner:
         reader: RunReader,
         request: Resume | Retry | Upgrade,
         version: Deploy | int | None,
+        keep: Sequence[str],
         run: RunView | None,
         *,
         is_shown: bool,
@@ -153,9 +169,11 @@ class Planner:
             check_generation(run.run_id, run.generation, request.generation)
             if not may_be_stale(run):
                 return RepairPlan(request, run)
-        return await self._plan_retry(reader, request, version)
+        return await self._plan_retry(reader, request, version, keep)
 
-    async def _plan_retry(self, reader: RunReader, retry: Retry, version: Deploy | int | None) -> RepairPlan:
+    async def _plan_retry(
+        self, reader: RunReader, retry: Retry, version: Deploy | int | None, keep: Sequence[str]
+    ) -> RepairPlan:
         path = None if retry.path == ALL_STEPS else retry.path
         run = await read_for_retry(reader, retry.run_id, path)
         check_generation(run.run_id, run.generation, retry.generation)
@@ -182,8 +200,8 @@ class Planner:
                 await read_retry_effect(reader, run, path) if run.status in FINAL else RetryEffect((), ())
             )
         else:
-            stale = await self._compare(reader, run, _as_upgrade(retry, version))
-        return RepairPlan(retry, run, stale, version, number, edit)
+            stale = await self._compare(reader, run, _as_upgrade(retry, version, keep))
+        return RepairPlan(retry, run, stale, version, number, edit, keep)
 
     async def _compare(self, reader: RunReader, run: RunView, upgrade: Upgrade) -> StaleSteps:
         """Compare the files that a run has used with those of an upgrade. This blocks."""
@@ -230,7 +248,7 @@ async def carry_out(service: Service, plan: RepairPlan, digest: str = "", *, res
         accept_files(plan.run)
     match request:
         case Upgrade():
-            await service.submit(with_stale_steps(request, plan.stale))
+            await service.submit(_with_stale_steps(request, plan.stale))
         case Resume():
             if plan.stale.rerun:
                 await _restart(service, plan, "")
@@ -241,7 +259,7 @@ async def carry_out(service: Service, plan: RepairPlan, digest: str = "", *, res
         case Retry() if summary.status not in FINAL:
             await _retry_unfinished(service, plan, request)
         case Retry() if plan.version is not None:
-            await service.submit(with_stale_steps(_as_upgrade(request, plan.version), plan.stale))
+            await service.submit(_with_stale_steps(_as_upgrade(request, plan.version, plan.keep), plan.stale))
         case Retry():
             steps = [*request.stale, *(change.step for change in plan.stale.items)]
             await service.submit(evolve(request, stale=steps, generation=plan.run.generation))
@@ -251,7 +269,7 @@ async def check_upgrade(service: Service, plan: RepairPlan) -> str:
     """Raise the error that carrying out an upgrade would, without changing the run. Describe an app's move."""
     assert isinstance(plan.request, Upgrade)
     plan.check()
-    upgrade = with_stale_steps(plan.request, plan.stale)
+    upgrade = _with_stale_steps(plan.request, plan.stale)
     try:
         await service.submit(
             evolve(upgrade, reason="", data={DRY_RUN: list(upgrade.data)} if upgrade.data else DRY_RUN)
@@ -263,13 +281,13 @@ async def check_upgrade(service: Service, plan: RepairPlan) -> str:
     return ""
 
 
-def with_stale_steps(upgrade: Upgrade, stale: StaleSteps) -> Upgrade:
+def _with_stale_steps(upgrade: Upgrade, stale: StaleSteps) -> Upgrade:
     steps = [*upgrade.stale, *(change.step for change in stale.items)]
     return evolve(upgrade, data=[*(upgrade.data or ()), *stale.reasons], stale=steps)
 
 
-def _as_upgrade(retry: Retry, version: Deploy) -> Upgrade:
-    return Upgrade(retry.run_id, version.plan, version.base, (), retry.reason, None, retry.path, retry.force)
+def _as_upgrade(retry: Retry, version: Deploy, keep: Sequence[str]) -> Upgrade:
+    return Upgrade(retry.run_id, version.plan, version.base, keep, retry.reason, None, retry.path, retry.force)
 
 
 def _parked_at(run: RunView, path: str | None) -> list[StepView]:
@@ -282,8 +300,8 @@ async def _retry_unfinished(service: Service, plan: RepairPlan, retry: Retry) ->
     path = retry.path
     is_upgraded = plan.version is not None or bool(plan.stale.rerun)
     if plan.version is not None:
-        upgrade = evolve(_as_upgrade(retry, plan.version), path=None, force=False)
-        await service.submit(with_stale_steps(upgrade, plan.stale))
+        upgrade = evolve(_as_upgrade(retry, plan.version, plan.keep), path=None, force=False)
+        await service.submit(_with_stale_steps(upgrade, plan.stale))
     elif is_upgraded:
         await _restart(service, plan, retry.reason)
     summary = await service.summary(run_id)

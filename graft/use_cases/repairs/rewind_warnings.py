@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Final
 from graft.api.protocol import RunReader, run_id_of
 from graft.errors import GraftError
 from graft.formatting import join_names
-from graft.plan import encode
 from graft.statuses import FINAL, RESENT, WARNING_PREFIX
 from graft.use_cases.explanations.outline import has_async_flow
 
@@ -37,17 +36,14 @@ def rewind_warnings(view: RunView, effect: RetryEffect | None, how_to_drop: str 
         yield f"the retry delivers {messages} again, so a message that you resend counts twice; {how_to_drop}"
 
 
-async def read_rewind_warnings(
-    reader: RunReader, view: RunView, path: str | None, *, is_upgrade: bool = False
-) -> list[str]:
-    """Return the `rewind_warnings` for a retry or an upgrade, which reports its own errors."""
+async def read_rewind_warnings(reader: RunReader, view: RunView, path: str | None) -> list[str]:
+    """Return the `rewind_warnings` for a retry that has no plan, and reports its own errors."""
     from graft.api.inspection import RetryQuery
 
     is_parked = view.status not in FINAL and view.is_parked_by_exception
     if is_parked or (view.status in FINAL and has_async_flow(view.plan)):
         with suppress(GraftError):
-            plan = encode(view.plan) if is_upgrade and not is_parked else b""  # Messages do not depend on which plan.
-            effect: RetryEffect = await reader.inspect(RetryQuery(view.run_id, path or "", plan=plan))
+            effect: RetryEffect = await reader.inspect(RetryQuery(view.run_id, path or ""))
             return list(rewind_warnings(view, effect, DROP_BY_REJECTION if is_parked else DROP_BY_RETRY))
     return list(rewind_warnings(view, None))
 

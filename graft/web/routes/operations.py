@@ -62,10 +62,10 @@ class ResumeRequest:
 
 @frozen
 class DismissRequest:
-    """A request to dismiss a run."""
+    """A request to dismiss a run. If `problems_digest` is no longer the run's, the result is a conflict."""
 
     reason: str = ""
-    generation: Generation = 0
+    problems_digest: str = ""
 
 
 @frozen
@@ -125,9 +125,9 @@ class BulkRequest:
 
 @frozen
 class BulkDismissRequest(BulkRequest):
-    """A request to dismiss several runs independently. `generations` is by id."""
+    """A request to dismiss several runs independently. `problems_digests` is by id."""
 
-    generations: dict[str, Generation] = Factory(dict)
+    problems_digests: dict[str, str] = Factory(dict)
 
 
 @frozen
@@ -213,7 +213,7 @@ async def choose_keys(service: Service, run_id: str, body: KeysRequest) -> None:
 
 async def dismiss_run(service: Service, run_id: str, body: DismissRequest) -> None:
     """Stop listing a failed run as failing, until a retry of it fails."""
-    await service.submit(operations.Dismiss(run_id, body.reason, generation=body.generation))
+    await service.submit(operations.Dismiss(run_id, body.reason, problems_digest=body.problems_digest))
 
 
 async def resolve_step(service: Service, run_id: str, body: ResolveRequest) -> None:
@@ -269,7 +269,7 @@ async def dismiss_runs(service: Service, body: BulkDismissRequest) -> BulkResult
     """Dismiss several failed runs."""
 
     async def dismiss(run_id: str) -> None:
-        await dismiss_run(service, run_id, DismissRequest(body.reason, body.generations.get(run_id, 0)))
+        await dismiss_run(service, run_id, DismissRequest(body.reason, body.problems_digests.get(run_id, "")))
 
     return await for_each_run(service, body.run_ids, dismiss)
 

@@ -112,7 +112,7 @@ def test_a_dismissal_of_an_earlier_failure_is_a_conflict(browser, page, tmp_path
         assert graft_process("retry", "r", cwd=tmp_path)[0] == 1
         dialog = page.get_by_role("dialog")
         button(dialog, "Dismiss").click()
-        expect(dialog).to_contain_text("run r is in generation 2, not 1")
+        expect(dialog).to_contain_text("run r has changed since you saw it")
         assert not ui.get("/runs/r")["dismissed"]
 
 

@@ -68,7 +68,7 @@ export function ResponseButtons({ item, small }: { item: Schemas["InboxItem"]; s
           </Button>
         </>
       )}
-      {item.is_notice && <DismissRunButton runId={item.run_id} generation={item.generation} />}
+      {item.is_notice && <DismissRunButton runId={item.run_id} digest={item.problems_digest} />}
       {item.address && (
         <>
           <span className="muted small">Webhook URL</span>

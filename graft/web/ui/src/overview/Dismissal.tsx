@@ -8,17 +8,17 @@ const BATCH_SIZE = 200; // The most runs that a bulk request may name.
 
 interface RunProps {
   runId: string;
-  generation: number;
+  digest: string;
 }
 
-function DismissRunDialog({ runId, generation: latest, onClose }: RunProps & { onClose: () => void }) {
-  // The dialog keeps the generation that it opened with, so that the failure of a retry is not dismissed unseen.
-  const [generation] = useState(latest);
+function DismissRunDialog({ runId, digest: latest, onClose }: RunProps & { onClose: () => void }) {
+  // The dialog keeps the digest that it opened with, so that a newer failure or notice is not dismissed unseen.
+  const [digest] = useState(latest);
   const dismiss = (form: FormData) =>
     unwrap(
       api.POST("/api/v1/runs/{run_id}/dismiss", {
         params: { path: { run_id: runId } },
-        body: { reason: readReason(form), generation },
+        body: { reason: readReason(form), problems_digest: digest },
       }),
     );
   return (
@@ -59,8 +59,8 @@ async function dismissFlow(name: string, until: number, reason: string) {
     const query = { name, where, hooks: true, limit: BATCH_SIZE, cursor };
     const page: Schemas["RunList"] = await unwrap(api.GET("/api/v1/runs", { params: { query } }));
     if (page.items.length) {
-      const generations = Object.fromEntries(page.items.map((run) => [run.run_id, run.generation]));
-      const body = { run_ids: page.items.map((run) => run.run_id), generations, reason };
+      const digests = Object.fromEntries(page.items.map((run) => [run.run_id, run.problems_digest]));
+      const body = { run_ids: page.items.map((run) => run.run_id), problems_digests: digests, reason };
       const { succeeded, failed } = await unwrap(api.POST("/api/v1/bulk/dismiss", { body }));
       count += succeeded.length;
       if (failed[0]) throw new Error(`Stopped after ${plural(count, "run")}: ${describeProblem(failed[0].error)}`);

@@ -42,7 +42,7 @@ function FlowFailures({ flow, onRetry }: FlowProps) {
         <EntryRow
           key={run.run_id}
           entry={{ ...runEntry(run), title: run.run_id, subject: "" }}
-          action={<DismissRunButton runId={run.run_id} generation={run.generation} />}
+          action={<DismissRunButton runId={run.run_id} digest={run.problems_digest} />}
         />
       ))}
       {flow.failures > flow.runs.length && (
