@@ -15,6 +15,7 @@ import trio
 
 import graft
 from graft import Context, Retry
+from graft.api.params import param_view
 from graft.cli.render.deployments import _describe_param
 from graft.errors import InvalidFlow, InvalidParams, RunConflict, UsageError
 from graft.usercode.task_params import task_params
@@ -289,7 +290,7 @@ def test_the_id_of_a_handle_can_be_assigned():
 
 def test_an_optional_param_is_described_without_a_default():
     amount = task_params(typed.function).declared["amount"]
-    assert _describe_param(amount).endswith(" (optional)")
+    assert _describe_param(amount, param_view(amount)).endswith(" (optional)")
 
 
 @pytest.mark.parametrize("option", ["countdown", "eta", "task_id"])

@@ -17,6 +17,7 @@ from graft.errors import InvalidParams, UsageError
 from graft.expressions.trees import free_vars, walk
 from graft.plan import Plan
 from graft.plan.calls import is_async
+from graft.plan.param_types import param_types
 from graft.plan.records import without_secrets
 from graft.plan.sim_settings import STATE_VARIABLES, CallResults, FlowInvariant, RunSpec, Simulation, world_name
 from graft.sim.flow.approval_gates import gated_steps
@@ -192,6 +193,8 @@ def _start(graph: PlanGraph, id: str, run: RunSpec, usage: ValueUsage) -> RunSta
 def _params(plan: Plan, provided: Mapping[str, Any], usage: ValueUsage) -> dict[str, Any]:
     """Validate the params, generating examples for those that are missing."""
     missing = [param for param in plan.root.params if param.name not in provided and param.is_required]
+    for name, type_ in param_types(plan).items():
+        usage.field(name).declare(type_)
     examples = {param.name: param_example(param, usage.field(param.name)) for param in missing}
     try:
         return parse_params(plan, msgspec.json.encode(examples | dict(provided)))

@@ -1,7 +1,6 @@
 """An imported workflow or crontab does what the original did, or flags the difference."""
 
 import json
-import re
 import subprocess
 from pathlib import Path
 
@@ -124,16 +123,11 @@ def test_a_job_that_changes_the_repository_stops_before_its_commands(graft, impo
     assert run(graft) == (1, [])
 
 
-def test_the_suggested_clone_leaves_the_users_files_alone(graft, imported):
+def test_the_fresh_clone_leaves_the_users_files_alone(graft, imported):
     setup = "git init -q; git -c user.name=a -c user.email=a@b commit -q --allow-empty -m a; git remote add origin $PWD"
     subprocess.run(setup, shell=True, check=True)
     Path("private").touch()
-    notes = " ".join(imported({"j": job(CHECKOUT, {"run": "git clean -fd"})}).split())
-    clone, change_directory = re.findall("`([^`]*GRAFT_SCRATCH[^`]*)`", notes)
-    Path("flow.toml").write_text(f"""
-        nodes.clone.run = '{clone}'
-        nodes.clean = {{ needs = ["clone"], run = '{change_directory}; git clean -fd' }}
-    """)
+    imported({"j": job(CHECKOUT, {"run": "git clean -fd"})})
     assert graft("run", "flow.toml").code == 0
     assert Path("private").exists()
 

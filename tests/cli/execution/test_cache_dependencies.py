@@ -606,7 +606,8 @@ def test_a_partial_run_checks_the_files_that_a_cached_function_used(graft, write
     file, change = EDITS[edit]
     change()
     postdate(file if Path(file).exists() else ".")
-    assert f"{file}, which load reads, changed after run" in graft("run", "flow.toml", option, "report").err
+    outcome = "has changed" if option == "--from" else "changed after run"  # `--only` may not rerun `load`
+    assert f"{file}, which load reads, {outcome}" in graft("run", "flow.toml", option, "report").err
 
 
 def test_an_upgrade_reruns_a_cached_function_whose_files_have_changed(graft, write, monkeypatch, tmp_path_factory):

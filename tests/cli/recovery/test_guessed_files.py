@@ -79,13 +79,13 @@ def test_an_outside_directory_counts_for_a_function(graft, lake):
     assert result_after_edit(graft, "flow.toml", (lake / "second").touch) == "second"
 
 
-def test_a_partial_run_refuses_a_change_in_a_functions_outside_directory(graft, write, lake):
+def test_a_partial_run_notices_a_change_in_a_functions_outside_directory(graft, write, lake):
     write("open", "")
     assert graft("run", "flow.toml").code == 0
     (lake / "first").write_text("edited")
     result = graft("run", "flow.toml", "--from", "gate")
-    assert result.code == 2
-    assert "first, which a reads, changed" in result.err
+    assert result.code == 0
+    assert f"stale, so it runs again: ../{lake.name}/first" in result.err
 
 
 def test_a_shared_directory_does_not_count_for_a_function(graft, monkeypatch, lake):
