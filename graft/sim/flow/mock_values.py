@@ -65,6 +65,7 @@ class ValueUsage:
     preferred: Any = None
     same: ValueUsage | None = None
     python_name: str = ""  # one of `STRING_FORMS`, if the value is the stored form of that type
+    key_form: str = ""  # the template of a dict's keys, if they are not plain strings
 
     def known(self) -> ValueUsage:
         root = self
@@ -97,6 +98,9 @@ class ValueUsage:
         if len(members := [member for member in type_.members if member.name not in ("int", "Any")]) != 1:
             return
         (member,) = members
+        if member.name == "dict" and member.args:
+            key = member.args[0].name
+            self.known().key_form = "{}" if key == "key" else STRING_FORMS.get(key, "")
         if member.name in STRING_FORMS:
             self.known().python_name = member.name
         elif member.name in ("record", "object"):
@@ -104,6 +108,7 @@ class ValueUsage:
                 if part.rich_names & STRING_FORMS.keys():
                     self.field(name).declare(part)
         elif member.name in ("tuple", "namedtuple"):
+            self.known().length = len(member.args)
             for position, part in enumerate(member.args):
                 usage = self.item_at(position)
                 usage.declare(part)
@@ -121,6 +126,7 @@ class ValueUsage:
         one.same = two
         two.is_number |= one.is_number
         two.python_name = two.python_name or one.python_name
+        two.key_form = two.key_form or one.key_form
         two.length = two.length or one.length
         two.prefer(one.preferred)
         if one.items is not None:
@@ -322,7 +328,8 @@ def example_value(type_: Type, read: ValueUsage | None = None, *, number: int = 
         case "list":
             return [part(type_[1], usage, i) for i, usage in enumerate(_item_usages(read), 1)]
         case "table":
-            return {name: part(type_[1], _item_usages(read)[0], i) for i, name in enumerate("ab", 1)}
+            names = [read.key_form.format(i) for i in (1, 2)] if read.key_form else "ab"
+            return {name: part(type_[1], _item_usages(read)[0], i) for i, name in enumerate(names, 1)}
         case "enum":
             return type_[1][0]
         case "record" if not isinstance(type_, str):

@@ -155,3 +155,10 @@ def test_a_mocked_decimal_is_a_number(graft, flow_of, body):
     result = graft("sim", flow_of(body, "limit: Decimal"), "--seed", "0", "--only", "none")
     assert result.code == 0, result.out + result.err
     assert "the run succeeds" in result.out + result.err
+
+
+@pytest.mark.slow
+def test_a_simulation_accepts_its_own_examples_of_params(graft, flow_of):
+    params = "a: dict[int, Decimal], b: dict[Decimal, int], c: tuple[int], d: list[Decimal], e: bytes"
+    result = graft("sim", flow_of("return price('1')", params), "--seed", "0", "--only", "none")
+    assert result.code == 0, result.out + result.err
