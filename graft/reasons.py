@@ -140,6 +140,11 @@ class Reason(msgspec.Struct, frozen=True):
         return self.text.removeprefix(f"{statuses.GAVE_UP}: ")
 
     @property
+    def awaits_finalization(self) -> bool:
+        """Whether a step has parked because it needs a later cluster version."""
+        return statuses.NEEDS_VERSION in self.text
+
+    @property
     def unserved_queue(self) -> str:
         """The queue that has no worker, or ""."""
         match = re.search(rf"{statuses.SERVES_QUEUE}([\w.-]+)", self.text)

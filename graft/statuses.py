@@ -90,6 +90,7 @@ PLACED: Final = "on "  # followed by the member
 KEY_WAIT: Final = "waits for its turn"  # prefix
 TRIGGER_WAIT: Final = "waiting: "  # prefix of a trigger's `problem` that is only a wait for complete files
 DIRECTORY_WAIT: Final = "waits for the flow's directory"  # prefix
+NEEDS_VERSION: Final = "this step needs cluster version "  # prefix of the cause for which an async flow has parked
 POOL_WAIT: Final = "waits for pool"  # prefix
 QUEUE_PAUSED: Final = "its queue is paused: "  # followed by the queue
 SUPERSEDED: Final = "a later one took its place"  # prefix

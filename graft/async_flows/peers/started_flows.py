@@ -155,10 +155,9 @@ class _Compilation:
 
     def _compile_file(self, name: str) -> Compiled:
         options: dict[str, Any] = {"python": self._signature_of, "flows": self._build_sub_flow, "allow_outside": True}
-        options["is_strict"] = self._strictness
         target = python_target(name, str(self._base))
         if target is None:
-            return compile_file(find_flow(str(self._base / name)), **options)
+            return compile_file(find_flow(str(self._base / name)), is_strict=self._strictness, **options)
         hint = "import the flow, and pass it instead of its file"
         if self._app is not None:
             raise UsageError(f"in an app, a flow cannot start the Python file {name}", hint=hint)
@@ -166,7 +165,7 @@ class _Compilation:
             documents = build_in_process(target, float("inf"))
         except TargetProblem as problem:
             raise UsageError(f"{name}: {problem.message}", hint=problem.hint or None) from None
-        compiled = compile_documents(documents, target.base, pauses_gc=False, **options)
+        compiled = compile_documents(documents, target.base, pauses_gc=False, strictness=self._strictness, **options)
         if compiled.app:
             raise UsageError(f"the flow {name} belongs to the app {compiled.app}", hint=hint)
         return compiled

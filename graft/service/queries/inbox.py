@@ -25,7 +25,7 @@ from graft.engine.suspects import PAUSED, is_suspect_in
 from graft.formatting import counted
 from graft.namespaces import belongs_to, namespace_of, unqualified
 from graft.plan.actions import WaitAction
-from graft.plan.apps import FIX_RELEASE_HINT, NEEDS_VERSION, is_worker_loss, release_of, start_worker_hint
+from graft.plan.apps import FIX_RELEASE_HINT, is_worker_loss, release_of, start_worker_hint
 from graft.plan.calls import is_function, item_keys_hint, parked_by_exception_hint
 from graft.plan.error_types import MISSING_FILES
 from graft.plan.types import render_type
@@ -41,6 +41,7 @@ from graft.statuses import (
     MANUAL,
     MAY_BE_UNDONE,
     NEEDS_KEYS,
+    NEEDS_VERSION,
     PAUSES,
     POSSIBLE_EFFECT,
     STORE_FULL,

@@ -17,7 +17,7 @@ from graft.engine.driver.state.reason_formatting import lacks_only_result
 from graft.engine.jobs import UNCONFIRMED
 from graft.engine.retries import find_catch
 from graft.plan import ErrorRecord
-from graft.plan.apps import FIX_RELEASE_HINT, NEEDS_VERSION, start_worker_hint
+from graft.plan.apps import FIX_RELEASE_HINT, start_worker_hint
 from graft.plan.calls import MAX_CAUSES, choose_keys_hint, item_keys_hint, parked_by_exception_hint, sending_command
 from graft.plan.error_types import PREEMPTED
 from graft.plan.undo_blocks import undone_path
@@ -160,7 +160,7 @@ def _waiting(tree: RunTree, step: StepView) -> Iterator[Cause]:
         yield Cause("person", parked_by_exception_hint(tree.view.run_id, is_app=bool(tree.view.app)))
     elif tree.awaits_release(step):
         yield Cause("release", f"release {tree.view.release} of {tree.view.app} cannot continue it: {FIX_RELEASE_HINT}")
-    elif NEEDS_VERSION in step.reason:
+    elif parse_reason(step.reason).awaits_finalization:
         yield Cause("person", "it continues once the cluster's upgrade is finalized")
     elif tree.is_function(step) and parse_reason(step.reason).kind != "unplaceable":
         run = tree.view.run_id

@@ -10,7 +10,6 @@ from attrs import evolve
 from graft.api.json_records import walk_steps
 from graft.api.runs import RunView, StepView
 from graft.plan import Node
-from graft.plan.apps import NEEDS_VERSION
 from graft.plan.calls import is_function
 from graft.plan.types import problems, render_type
 from graft.plan.undo_blocks import undone_path
@@ -80,7 +79,7 @@ class RunTree:
 
     def awaits_release(self, step: StepView) -> bool:
         """Return whether the step is parked because the release of its app cannot continue it."""
-        has_other_cause = self.view.is_parked_by_exception or NEEDS_VERSION in step.reason
+        has_other_cause = self.view.is_parked_by_exception or parse_reason(step.reason).awaits_finalization
         return bool(self.view.app) and step.parks_run and not has_other_cause
 
     def is_final(self, step: StepView) -> bool:

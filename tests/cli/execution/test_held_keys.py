@@ -43,7 +43,7 @@ async def starts():
 
 @pytest.mark.parametrize("text", [GROUP, NESTED], ids=["group", "nested"])
 def test_a_run_stops_behind_an_interrupted_run_once_the_rest_is_done(graft: Graft, write: Any, text: str) -> None:
-    write("flow.toml", text + '[nodes.build]\nrun = "true"\n')
+    write("flow.toml", '[nodes.build]\nrun = "true"\n' + text)
     assert graft("run", "flow.toml", "--id", "first").code == exit_codes.WAITING
 
     code, _, err = graft("run", "flow.toml", "--id", "second", "--quiet")

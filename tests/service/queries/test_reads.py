@@ -75,7 +75,7 @@ READS: dict[str, Callable[[Embedded, str], Any]] = {
     "run_ids": lambda graft, run: graft.run_ids(),
     "run_view": lambda graft, run: (graft.run_view(run), graft.run_view(run, "value")),
     "runs": lambda graft, run: graft.runs(),
-    "schedules": lambda graft, run: graft.schedules(graft.wall_time()),
+    "scheduled_flows": lambda graft, run: graft.scheduled_flows(),
     "status": lambda graft, run: graft.status(run),
     "step_events": lambda graft, run: graft.step_events(run, "value"),
     "step_result": lambda graft, run: graft.step_result(run, "pick"),
