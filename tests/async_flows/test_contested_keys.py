@@ -18,7 +18,7 @@ def find_charge(ctx):
 
 
 @task(effect="once", check=find_charge, check_delay="0s")
-def charge(customer):
+async def charge(customer):  # A `def` would need a process, which the test's clock does not wait for.
     return customer
 
 
