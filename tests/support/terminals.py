@@ -13,7 +13,6 @@ import subprocess
 import sys
 import termios
 import time
-import warnings
 from collections.abc import Mapping
 from pathlib import Path
 from types import TracebackType
@@ -116,8 +115,7 @@ class Terminal:
         self, *args: str, cwd: Path, rows: int = 24, columns: int = 80, env: Mapping[str, str] | None = None
     ) -> None:
         self.seen = ""
-        with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # of threads; the child only execs
-            self.pid, self._fd = pty.fork()
+        self.pid, self._fd = pty.fork()
         if self.pid == 0:  # pragma: no cover - the child
             os.chdir(cwd)
             fcntl.ioctl(0, termios.TIOCSWINSZ, struct.pack("HHHH", rows, columns, 0, 0))
