@@ -39,7 +39,7 @@ class Strictness(Flag):
 
 
 GUARD_STRICTNESS: Final = Strictness.BOOLEANS | Strictness.GUARDS
-"""What a run that began before `GUARD_RULES` lacks."""
+"""The strictness that a run lacks if it began before `GUARD_RULES`."""
 
 UNREAD: Final[Any] = object()
 """The sentinel for a variable that has not been looked up yet."""

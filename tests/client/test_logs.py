@@ -37,6 +37,7 @@ def gated_flow(name: str) -> Any:
         f"""
         graft = 1
         name = "says"
+        take_turns = false
         [nodes.{name}]
         run = 'echo {name} begins; until [ -e gate ]; do sleep 0.05; done; echo {name} ends'
         """

@@ -5,10 +5,10 @@ import trio
 from attrs import evolve
 
 from graft import Client
-from graft.engine.commands import FLOOR_RELEASE, FLOOR_VERSION
+from graft.engine.commands import FLOOR_VERSION
 from graft.errors import Rejected
 from graft.member.embedded.socket_server import SingleMember
-from graft.transport.compatibility import check_server
+from graft.transport.compatibility import FLOOR_RELEASE, check_server
 from graft_dsl import compile_text
 from tests.apps.attached import open_standalone
 

@@ -46,7 +46,7 @@ from graft.use_cases.repairs.stale_steps import (
 
 @frozen
 class RepairPlan:
-    """What a repair will do to a run.
+    """The plan of a repair of one run.
 
     Attributes:
         request: What the user has asked for, without the stale steps.
