@@ -15,7 +15,10 @@ from tests.flow_mutation.mutants import Document, Example
 
 ERROR, FINDING, WARNING, SUGGESTION = "error", "finding", "warning", "suggestion"
 ALARMS = (FINDING, WARNING)
-"""The levels that count as detection. A mutant that cannot be compiled or simulated does not count."""
+"""The levels that count as detection.
+
+A mutant that cannot be compiled or simulated does not count, unless the compiler names its unused gate (GR226).
+"""
 
 
 class Report(NamedTuple):
@@ -59,7 +62,8 @@ def _simulate(flow: str, seeds: int) -> set[Report]:
     except _FindingReached:
         pass
     except (InvalidFlow, UsageError) as error:
-        return {Report(ERROR, type(error).__name__, error.message.partition("\n")[0])}
+        title = error.message.partition("\n")[0]
+        return {Report(FINDING if "[GR226]" in title else ERROR, type(error).__name__, title)}
     return collector.reports
 
 
