@@ -33,7 +33,7 @@ async def test_an_old_server_gets_no_request_except_those_that_upgrade_it(tmp_pa
     async with open_standalone(tmp_path) as member, Client(member.address) as client:
         reported["fields"] = {"cluster_version": FLOOR_VERSION - 1, "graft_version": "0.9.0"}
         for request in (lambda: client.start(PLAN, alias="a"), lambda: client.cancel("r"), client.list):
-            with pytest.raises(Rejected, match=r"runs Graft 0\.8\.0, but this client needs"):
+            with pytest.raises(Rejected, match=r"runs Graft 0\.9\.0, but this client needs"):
                 await request()
         assert (await client.status()).graft_version == "0.9.0"
         assert await client.members()
