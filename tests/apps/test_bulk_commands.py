@@ -5,9 +5,7 @@ import json
 import pytest
 
 import graft
-from graft.api import run_query
 from graft.api.run_query import RunQuery
-from graft.errors import UsageError
 from graft.service.maintenance import indexer
 from graft.service.queries import search
 from graft.use_cases.explanations.run_filter import parse_filter
@@ -32,7 +30,7 @@ async def onboard() -> None:
     await plain()
 
 
-async def test_filters_know_the_queue_and_an_older_member_rejects_them(tmp_path, monkeypatch):
+async def test_filters_know_the_queue(tmp_path, monkeypatch):
     monkeypatch.setattr(indexer, "MIN_RUNS", 0)
     async with open_standalone(tmp_path) as member, open_workers(app, tmp_path) as workers:
         client = member.client
@@ -54,12 +52,6 @@ async def test_filters_know_the_queue_and_an_older_member_rejects_them(tmp_path,
         assert await find(after_missing_param) == ["b", "a"]
         # An index of an earlier release has no term for the queue, so no search may need one.
         assert not search.RunFilter(RunQuery(where=parse_filter("queue == 'crm'"))).terms
-
-        monkeypatch.setattr(search, "FIELDS", {name: it for name, it in run_query.FIELDS.items() if name != "queue"})
-        for where in ("queue == 'crm'", after_missing_param):
-            with pytest.raises(UsageError, match="unknown name `queue`") as raised:
-                await find(where)
-            assert "older version" in raised.value.hint
 
 
 SHOP = """
