@@ -240,13 +240,14 @@ def version(session: nox.Session) -> None:
 
 @nox.session
 def docs(session: nox.Session) -> None:
-    """Build the documentation in docs/_build/html, with warnings as errors."""
+    """Build the documentation in build/docs/html, with warnings as errors."""
     _sync(session, "--group=docs", "--extra=otel", "--extra=pydantic-ai")  # the references import every module
     session.run("python", "docs/generate.py", "--check")
-    shutil.rmtree("docs/_build", ignore_errors=True)
+    # The output includes Markdown copies of the pages. Inside docs/, the tests would run their code blocks.
+    shutil.rmtree("build/docs", ignore_errors=True)
     session.run(
         *("python", "-Im", "sphinx", "-T", "-E", "-W", "--keep-going", "-n", "-q"),
-        *("-b", "html", "-d", "docs/_build/doctrees", "docs", "docs/_build/html"),
+        *("-b", "html", "-d", "build/docs/doctrees", "docs", "build/docs/html"),
     )
 
 

@@ -15,7 +15,6 @@ extensions = ["myst_parser", "sphinx_inline_tabs", "sphinx_llm.txt", "sphinx_rer
 myst_enable_extensions = ["colon_fence", "deflist"]
 myst_heading_anchors = 4
 suppress_warnings = ["misc.highlighting_failure"]  # the diagnostics page shows deliberately invalid TOML
-exclude_patterns = ["_build"]
 html_theme = "furo"
 html_title = f"Graft {__version__}"
 html_copy_source = False

@@ -238,7 +238,6 @@ def tear_down(namespace: dict[str, Any]) -> None:
 pytest_collect_file = Sybil(
     parsers=[parse_blocks, parse_hidden_commands],
     patterns=["*.md"],
-    excludes=["_build/**"],
     setup=set_up,
     teardown=tear_down,
 ).pytest()

@@ -774,8 +774,7 @@ def renew(text: str) -> str:
 def generate_files() -> Iterator[tuple[Path, str]]:
     """Yield the path and up-to-date contents of every page and of the JSON Schema."""
     for page in sorted(DOCS.rglob("*.md")):
-        if "_build" not in page.parts:
-            yield page, renew(page.read_text(encoding="utf-8"))
+        yield page, renew(page.read_text(encoding="utf-8"))
     yield DOCS / "reference" / SCHEMA_FILE, schema_text()
 
 

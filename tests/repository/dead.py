@@ -15,7 +15,7 @@ from vulture import Vulture  # type: ignore[import-not-found, import-untyped, un
 from tests.repository.rules import CODE, PACKAGES, ROOT
 
 EXCEPTIONS = Path(__file__).with_name("dead.toml")
-FOREIGN = ["*/transport/proto/*", "*/graft_dsl/templates/*", "*/docs/_build/*"]
+FOREIGN = ["*/transport/proto/*", "*/graft_dsl/templates/*"]
 DECORATORS = ["@click.*", "@*.command"]
 
 

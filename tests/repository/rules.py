@@ -22,7 +22,7 @@ ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = ("graft", "dsl/graft_dsl")
 CODE = (*PACKAGES, "tests", "examples", "fuzz", "docs")
 # Generated, installed, or for users.
-FOREIGN = ("graft/transport/proto/", "graft/web/ui/node_modules/", "dsl/graft_dsl/templates/", "docs/_build/")
+FOREIGN = ("graft/transport/proto/", "graft/web/ui/node_modules/", "dsl/graft_dsl/templates/")
 MAY_SLEEP = (
     "tests/apps/acceptance/shop/",
     "tests/bench/",

@@ -33,10 +33,10 @@ def test_stale_section_is_regenerated(generate: ModuleType) -> None:
 
 def test_every_link_has_text() -> None:
     """Sphinx fills in the title, but the link is invisible in plain Markdown."""
-    pages = [page for page in (ROOT / "docs").rglob("*.md") if "_build" not in page.parts]
+    pages = (ROOT / "docs").rglob("*.md")
     assert [str(page) for page in pages if re.search(r"(?<!`)\[\]\(", page.read_text())] == []
 
 
 def test_every_generator_is_used_by_a_page(generate: ModuleType) -> None:
-    pages = "".join(page.read_text() for page in (ROOT / "docs").rglob("*.md") if "_build" not in page.parts)
+    pages = "".join(page.read_text() for page in (ROOT / "docs").rglob("*.md"))
     assert {name for name in generate.PARTS if f"<!-- generated: {name} -->" not in pages} == set()
