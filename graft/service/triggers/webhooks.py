@@ -34,6 +34,7 @@ from graft.worker.secrets import SecretResolver
 
 MAX_FORM_FIELDS: Final = 1000
 FORM: Final = "application/x-www-form-urlencoded"
+MULTIPART: Final = "multipart/form-data"
 GITHUB_HEADERS: Final = ("x-github-event", "x-github-delivery", "x-hub-signature-256")
 DEFAULT_CHARSETS: Final = ("ascii", "iso8859-1", "utf-8")  # HTTP libraries declare these for UTF-8 content too
 BODY_HEADERS: Final = {"stripe": {"content-type": "application/json"}, "slack": {"content-type": FORM}}
@@ -58,6 +59,8 @@ def decode_body(body: bytes, headers: Mapping[str, str], max_bytes: int) -> Any:
     message = Message()
     message["content-type"] = content_type = headers.get("content-type", "")
     declared = message.get_content_charset("utf-8")
+    if body and message.get_content_type() == MULTIPART:
+        return _parse_multipart(body, message.get_boundary(), declared)
     for charset in _charsets(declared):
         with suppress(UnicodeError, LookupError):
             value = _parse(body, content_type.partition(";")[0].strip().lower(), charset)
@@ -104,6 +107,49 @@ def _parse(body: bytes, media_type: str, charset: str) -> Any:
     if text.count("&") >= MAX_FORM_FIELDS:
         raise UsageError(f"the form has more than {MAX_FORM_FIELDS} fields")
     return _group_fields(parse_qsl(text, keep_blank_values=True, encoding=charset, errors="strict"))
+
+
+def _parse_multipart(body: bytes, boundary: str | None, charset: str) -> dict[str, str | list[str]]:
+    """Return the text fields of a form. An attachment is refused, since a run would otherwise start without it."""
+    from python_multipart.multipart import Field, File, FormParser  # lazy: few senders need it
+
+    fields: list[tuple[str, str]] = []
+    is_complete = False
+
+    def add_text(field: Field) -> None:
+        name = (field.field_name or b"").decode(errors="replace")
+        part = Message()
+        part["content-type"] = field.content_type or ""
+        declared = part.get_content_charset(charset)
+        for candidate in _charsets(declared):
+            with suppress(UnicodeError, LookupError):
+                text = (field.value or b"").decode(candidate)
+                text.encode()  # which rejects lone surrogates
+                fields.append((name, text))
+                return
+        raise UsageError(f"the field `{name[:80]}` is not {declared[:40].upper()} text")
+
+    def add_file(file: File) -> None:
+        name = (file.field_name or b"").decode(errors="replace")
+        if file.file_name or file.size:
+            file_name = (file.file_name or b"").decode(errors="replace")
+            raise UsageError(f"the field `{name[:80]}` has the attachment {file_name[:80]!r}; send its URL instead")
+        fields.append((name, ""))  # a file input that was left empty
+
+    def finish() -> None:
+        nonlocal is_complete
+        is_complete = True
+
+    limits = {"MAX_FIELDS": MAX_FORM_FIELDS, "MAX_MEMORY_FILE_SIZE": len(body)}
+    try:
+        parser = FormParser(MULTIPART, add_text, add_file, finish, boundary, config=limits)
+        parser.write(body)
+        parser.finalize()
+    except ValueError as error:
+        raise UsageError(f"the multipart form is invalid: {error!s:.200}") from None
+    if not is_complete:
+        raise UsageError("the multipart form ends before its closing boundary")
+    return _group_fields(fields)
 
 
 def _group_fields(fields: Iterable[tuple[str, str]]) -> dict[str, str | list[str]]:

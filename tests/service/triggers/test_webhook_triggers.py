@@ -264,3 +264,38 @@ async def test_delivery_during_a_rollback_uses_one_version(triggers, monkeypatch
     monkeypatch.setattr(triggers.host.submitter, "request", roll_back_first)
     assert await outcome(triggers) == "started"
     assert await triggers.texts() == ["hi"]
+
+
+MULTIPART = {"content-type": 'multipart/form-data; boundary="x"'}
+
+
+def part(name, value, headers=""):
+    return f'--x\r\nContent-Disposition: form-data; name="{name}"{headers}\r\n\r\n'.encode() + value + b"\r\n"
+
+
+async def test_a_multipart_form_has_its_text_fields(triggers):
+    await triggers.deploy("webhook = 'token'\nsecret = 'HOOK'\nparams.text = '${ json(trigger.body) }'", FLOW)
+    parts = [
+        part("item", "Köln\r\n".encode()),
+        part("item", b"K\xf6ln", "\r\nContent-Type: text/plain; charset=windows-1252"),
+        part("né", b""),
+        part("upload", b"", '; filename=""'),  # as a browser sends a file input that was left empty
+    ]
+    await outcome(triggers, "1", b"".join(parts) + b"--x--\r\n", MULTIPART)
+    assert await triggers.texts() == ['{"item":["Köln\\r\\n","Köln"],"né":"","upload":""}']
+
+
+async def test_an_attachment_or_a_broken_multipart_form_is_refused(triggers):
+    await triggers.deploy(TOKEN, FLOW)
+    text = part("text", b"hi")
+    for body, headers, message in [
+        (text + part("scan", b"\xff", '; filename="a.pdf"') + b"--x--", MULTIPART, "`scan` has the attachment 'a.pdf'"),
+        (text + part("note", b"\xff") + b"--x--", MULTIPART, "`note` is not UTF-8 text"),
+        (text + part("note", b"cut o"), MULTIPART, "ends before its closing boundary"),
+        (text * 1001 + b"--x--", MULTIPART, "Too many fields"),
+        (b"text=hi", MULTIPART, "multipart form is invalid"),
+        (text + b"--x--", {"content-type": "multipart/form-data"}, "No boundary"),
+    ]:
+        response = await post(triggers, "x", body, headers)
+        assert (response.status_code, message in response.json()["detail"]) == (400, True), response.text
+    assert await triggers.run_ids() == []
