@@ -41,7 +41,7 @@ NULL_IF_EMPTY: Final = frozenset(
 OMITTED: Final = frozenset(
     {"idle", "is_left", "plan", "plan_hash", "flow_base", "steps", "counts"}  # run fields; steps are separate objects
     | {"hinted_outputs", "is_log_empty", "templates", "exception", "start_nonce", "problems_digest"}
-    | {"rule"}  # of a schedule
+    | {"rule", "withheld"}  # of a schedule, and of an artifact
     | {"children", "has_out", "left_out"}  # step fields
     | {"template", "is_cleanup"}  # call fields
     | {"unknown"}  # member field, reported as a null `live`
@@ -118,6 +118,10 @@ def run_record(view: RunView, *, stale: bool = False) -> dict[str, Any]:
     if view.plan.up_to:
         record["up_to"] = list(view.plan.up_to)
     return record
+
+
+def params_and_outputs(view: RunView) -> dict[str, Any]:
+    return {"params": masked_params(view), "outputs": displayed(view.outputs)}
 
 
 def summary_record(summary: RunSummary, *, stale: bool = False) -> dict[str, Any]:

@@ -436,6 +436,7 @@ class ArtifactView:
         name: The file's path where the step ran.
         sha256: The content hash, for `Client.file`.
         mode: The permission bits, or None for the default.
+        withheld: For a final file that cannot be downloaded, the reason.
     """
 
     path: str
@@ -443,6 +444,7 @@ class ArtifactView:
     size: int
     sha256: str
     mode: int | None = None
+    withheld: str = ""
 
 
 @frozen

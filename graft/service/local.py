@@ -219,8 +219,9 @@ class LocalService(StateReader):
         )
         return localize_stream(self.namespace, events)
 
-    async def final_files(self, run_id: str) -> Sequence[ArtifactView]:
-        return await self._runs.final_files(self._stored_run(run_id))
+    async def final_files(self, run_id: str, *, with_withheld: bool = False) -> Sequence[ArtifactView]:
+        files = await self._runs.final_files(self._stored_run(run_id))
+        return [file for file in files if with_withheld or not file.withheld]
 
     async def read_final_file(self, run_id: str, sha256: str, offset: int = 0) -> bytes:
         return await self._runs.read_final_file(self._stored_run(run_id), sha256, offset)

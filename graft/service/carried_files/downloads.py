@@ -39,13 +39,13 @@ class FinalFiles:
         self._places: LruCache[tuple[int, int], dict[str, tuple[int, bytes, bool]]] = LruCache(CACHED_RUNS)
 
     async def list_files(self, run: Run) -> list[ArtifactView]:
-        return [_describe(pending) for pending, _ in await self._find_readable(run)]
+        return [_describe(pending, withheld) for pending, _, withheld in await self._find(run)]
 
     async def read(self, run: Run, sha256: str, offset: int) -> bytes:
         """Return the next chunk of a listed file, or nothing at its end. Raises RunConflict or StorageError."""
         places = self._places.get((run.no, run.generation))
         if places is None:
-            files = await self._find_readable(run)
+            files = [(file, split) for file, split, withheld in await self._find(run) if not withheld]
             files.sort(key=lambda item: not item[1])  # An intact file with the same content takes precedence.
             places = {file.change.sha256.hex(): (file.position, file.change.path, split) for file, split in files}
             if places:
@@ -68,8 +68,8 @@ class FinalFiles:
         chunks = read_range(self._blobs, entry.pack["sha256"], change.offset + offset, size)
         return await trio.to_thread.run_sync(b"".join, chunks)
 
-    async def _find_readable(self, run: Run) -> list[tuple[Pending, bool]]:
-        """Return the final files, each with whether it conflicts, except those that only their owner may read."""
+    async def _find(self, run: Run) -> list[tuple[Pending, bool, str]]:
+        """Return the final files and links, each with whether it conflicts, and why it cannot be read, or ""."""
         if run.status != "succeeded":
             return []
         state = await final.read_journal(self._view, run)
@@ -78,9 +78,9 @@ class FinalFiles:
         latest = {pending.change.path: pending for pending in state.final_changes() if pending.writers}
         private = {path for path, pending in latest.items() if _is_private(pending.change)}
         return [
-            (pending, path in conflicts)
+            (pending, path in conflicts, _why_withheld(pending.change, private))
             for path, pending in sorted(latest.items())
-            if pending.change.is_stored and private.isdisjoint((path, *journal.parents(path)))
+            if pending.change.kind not in ("directory", "deleted") and pending.change.problem != journal.TOOL
         ]
 
 
@@ -97,7 +97,18 @@ def _is_private(change: journal.Change) -> bool:
     return change.kind in ("file", "directory") and not change.mode & access
 
 
-def _describe(pending: Pending) -> ArtifactView:
+def _why_withheld(change: journal.Change, private: set[bytes]) -> str:
+    """Return why a file cannot be downloaded, or "". The reason completes "FILE, which …"."""
+    if change.kind == "link":
+        return "is a symbolic link"
+    if not private.isdisjoint((change.path, *journal.parents(change.path))):
+        return "only its owner may read"
+    return change.problem
+
+
+def _describe(pending: Pending, withheld: str) -> ArtifactView:
     change = pending.change
+    if withheld:  # Its hash could reveal a short secret.
+        return ArtifactView(pending.writers[0].path, change.name, 0, "", withheld=withheld)
     mode = None if change.mode == DEFAULT_MODE else change.mode
     return ArtifactView(pending.writers[0].path, change.name, change.size, change.sha256.hex(), mode)

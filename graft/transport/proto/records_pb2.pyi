@@ -1230,18 +1230,20 @@ class InboxItem(_message.Message):
     def __init__(self, run_id: _Optional[str] = ..., name: _Optional[str] = ..., path: _Optional[str] = ..., kind: _Optional[str] = ..., ask: _Optional[str] = ..., since: _Optional[int] = ..., until: _Optional[int] = ..., fields: _Optional[_Mapping[str, str]] = ..., by: _Optional[_Iterable[str]] = ..., address: _Optional[str] = ..., lost_signal: _Optional[str] = ..., returns: _Optional[str] = ..., parks_run: bool = ..., has_conversation: bool = ..., is_notice: bool = ..., message_path: _Optional[str] = ..., problems_digest: _Optional[str] = ...) -> None: ...
 
 class ArtifactView(_message.Message):
-    __slots__ = ("path", "name", "size", "sha256", "mode")
+    __slots__ = ("path", "name", "size", "sha256", "mode", "withheld")
     PATH_FIELD_NUMBER: _ClassVar[int]
     NAME_FIELD_NUMBER: _ClassVar[int]
     SIZE_FIELD_NUMBER: _ClassVar[int]
     SHA256_FIELD_NUMBER: _ClassVar[int]
     MODE_FIELD_NUMBER: _ClassVar[int]
+    WITHHELD_FIELD_NUMBER: _ClassVar[int]
     path: str
     name: str
     size: int
     sha256: str
     mode: int
-    def __init__(self, path: _Optional[str] = ..., name: _Optional[str] = ..., size: _Optional[int] = ..., sha256: _Optional[str] = ..., mode: _Optional[int] = ...) -> None: ...
+    withheld: str
+    def __init__(self, path: _Optional[str] = ..., name: _Optional[str] = ..., size: _Optional[int] = ..., sha256: _Optional[str] = ..., mode: _Optional[int] = ..., withheld: _Optional[str] = ...) -> None: ...
 
 class ScheduleView(_message.Message):
     __slots__ = ("name", "flow", "cron", "tz", "every_ms", "overlap", "catch_up", "jitter_ms", "paused", "next_at", "past", "due_at", "description", "flow_path", "is_dynamic", "app", "params", "rule", "problem", "tenant", "waiting_runs")

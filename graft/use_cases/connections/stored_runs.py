@@ -107,14 +107,14 @@ class StoredRuns(StateReader):
         for chunk in BlobDirectory(Path(self._data) / FILES).read(sha256, offset):
             yield chunk
 
-    async def final_files(self, run_id: str) -> Sequence[ArtifactView]:
+    async def final_files(self, run_id: str, *, with_withheld: bool = False) -> Sequence[ArtifactView]:
         """Must not be called from an event loop, and neither must `read_final_file`."""
         run = self._find_run(run_id)
         if not run.file_changes:
             return ()
         import trio
 
-        return trio.run(self._downloads.list_files, run)
+        return [file for file in trio.run(self._downloads.list_files, run) if with_withheld or not file.withheld]
 
     async def read_final_file(self, run_id: str, sha256: str, offset: int = 0) -> bytes:
         import trio

@@ -9,22 +9,40 @@ from fnmatch import fnmatchcase
 from hashlib import file_digest, sha256
 from itertools import count
 from pathlib import Path, PurePosixPath
+from typing import Final
 
 from graft.api.protocol import RunReader
 from graft.api.runs import ArtifactView, is_in_step
 from graft.errors import Denied, StoreCorrupt, UsageError
+from graft.formatting import counted
 from graft.plan.artifacts import PERMISSIONS, below_scratch
 from graft.platform.files import temporary_sibling
 
+MAX_WITHHELD: Final = 10  # files that are named
+
 
 async def list_final_files(source: RunReader, run_id: str, artifacts: Sequence[ArtifactView]) -> list[ArtifactView]:
-    """Return the final files of a run that are not among its `artifacts`, if the caller may read them."""
+    """Return the final files of a run that are not among its `artifacts`, if the caller may read them.
+
+    They include those that are `withheld`.
+    """
     try:
-        files = await source.final_files(run_id)
+        files = await source.final_files(run_id, with_withheld=True)
     except Denied:
         return []
     listed = {(PurePosixPath(artifact.name).name, artifact.sha256) for artifact in artifacts}
+    paths = {PurePosixPath(artifact.name) for artifact in artifacts}  # A withheld file has no hash to compare.
+    files = [file for file in files if not (file.withheld and PurePosixPath(file.name) in paths)]
     return [file for file in files if (PurePosixPath(file.name).name, file.sha256) not in listed]
+
+
+def describe_withheld(files: Sequence[ArtifactView]) -> list[str]:
+    """Return a line for each of the first files that cannot be downloaded."""
+    withheld = [file for file in files if file.withheld]
+    lines = [f"cannot download {file.name}, which {file.withheld}" for file in withheld[:MAX_WITHHELD]]
+    if rest := withheld[MAX_WITHHELD:]:
+        lines.append(f"cannot download {counted(len(rest), 'more file')}")
+    return lines
 
 
 async def read_final_file(source: RunReader, run_id: str, file: ArtifactView) -> AsyncGenerator[bytes]:

@@ -66,7 +66,9 @@ async def test_only_final_files_remain(cluster, tmp_path):
                 cat "$GRAFT_SCRATCH/x" > {tmp_path}/hooked'''
         """)
         client = flows.client
-        files = await list_final_files(client, view.run_id, ())
+        listed = await list_final_files(client, view.run_id, ())
+        assert [(file.name, file.sha256) for file in listed if file.withheld] == [("home/key", ""), ("own", "")]
+        files = await client.final_files(view.run_id)
         assert [(file.path, file.name) for file in files] == [
             ("write", "empty"),
             ("write", "report"),

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import sys
 from collections.abc import AsyncGenerator, Iterator, Mapping
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from functools import partial
 from typing import get_args
 
 import click
 from attrs import evolve
 
-from graft.api.json_records import summary_record
+from graft.api.json_records import params_and_outputs, summary_record
 from graft.api.protocol import RunReader
 from graft.api.run_query import FIELDS, RunQuery
 from graft.api.runs import RunSummary
@@ -24,7 +24,7 @@ from graft.cli.render.activity import RUN_COLUMNS, run_row, waiting_text
 from graft.cli.render.table import table
 from graft.cli.render.terminal import Paint, note, out, out_json, supports_unicode, warn, width
 from graft.cli.watch import watch_screen
-from graft.errors import UsageError
+from graft.errors import UnknownRun, UsageError
 from graft.formatting import join_names
 from graft.platform.wall_clock import now_ms
 from graft.statuses import MANUAL
@@ -56,6 +56,7 @@ from graft.use_cases.explanations.run_filter import (
 @click.option("--watch", is_flag=True, help="Refresh every second until Ctrl-C.")
 @stale_option
 @click.option("--json", "as_json", is_flag=True, help="Print JSON Lines.")
+@click.option("--results", is_flag=True, help="Print JSON Lines with each run's params and outputs.")
 @location_options
 def command(
     filters: Filters,
@@ -69,6 +70,7 @@ def command(
     watch: bool,
     stale: bool,
     as_json: bool,
+    results: bool,
     location: Location,
 ) -> None:
     """List runs, newest first, optionally only those of FLOW (a name or a file).
@@ -77,6 +79,7 @@ def command(
     """
     query = filters.query(hooks=hooks, live=live or waiting)
     most = None if everything else limit
+    as_json = as_json or results
     if watch and as_json:
         raise UsageError(
             "--watch and --json are mutually exclusive", hint="`graft events RUN -f --json` follows one run"
@@ -95,7 +98,9 @@ def command(
 
         watch_screen(location, screen, stale=stale)
         return
-    runs, reasons = read_or_stale(location, partial(fetch, flags=location.flags), stale=stale, quiet=as_json)
+    runs, reasons = read_or_stale(
+        location, partial(fetch, flags=location.flags, results=results), stale=stale, quiet=as_json
+    )
     if as_json:
         return
     if not runs:
@@ -136,8 +141,9 @@ async def find_runs(
     stale: bool,
     order: RunOrder = "newest",
     flags: str | None = None,
+    results: bool = False,
 ) -> tuple[list[RunSummary], dict[str, str]]:
-    """Return the matching runs and their waiting reasons. With `as_json`, stream the runs instead.
+    """Return the matching runs and their waiting reasons. With `as_json`, stream the runs and any `results` instead.
 
     With the location's `flags`, also point out the schedules and triggers that wait.
     """
@@ -153,7 +159,11 @@ async def find_runs(
         async for run in runs:
             if as_json:
                 text = waiting_text(run, reasons.get(run.run_id, "")) if waiting else run.waiting
-                out_json(summary_record(run, stale=stale) | {"waiting": text or None})
+                record = summary_record(run, stale=stale) | {"waiting": text or None}
+                with suppress(UnknownRun):  # It was removed after it was listed.
+                    if results:
+                        record |= params_and_outputs(await source.get(run.run_id, brief=True))
+                    out_json(record)
             else:
                 collected.append(run)
     return collected, reasons
