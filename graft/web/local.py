@@ -9,6 +9,7 @@ from typing import Final
 import trio
 from attrs import frozen
 
+from graft.client.streams import open_background_nursery
 from graft.namespaces import DEFAULT_NAMESPACE
 from graft.use_cases.connections.connection import Notify
 from graft.use_cases.connections.data_directory import require_data_directory
@@ -41,7 +42,10 @@ async def open_backend(location: Location, notify: Notify) -> AsyncIterator[Back
         if location.data == DEFAULT_DATA_DIRECTORY and not await trio.Path(location.data).exists():
             await start_owner(location, notify)  # which creates it
         require_data_directory(location.data)
-        yield DirectoryBackend(location, notify)
+        backend = DirectoryBackend(location, notify)
+        async with open_background_nursery() as nursery:
+            nursery.start_soon(backend.keeper.run)  # noqa: ASYNC113 - no need to wait for start-up
+            yield backend
 
 
 @asynccontextmanager

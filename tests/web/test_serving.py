@@ -14,6 +14,7 @@ from graft.config import load
 from graft.errors import GraftError, UsageError
 from graft.member.server.process import open_member_process
 from graft.storage.lock import LOCK, read_lock_owner
+from graft.use_cases.connections.daemon import IDLE_SECONDS
 from graft.use_cases.connections.data_directory import has_owner
 from graft.use_cases.connections.location import Location
 from graft.web.local import open_backend, open_local_web
@@ -21,7 +22,7 @@ from graft.web.member import open_member_web
 from tests.member.server.harness import Field
 from tests.support.servers import plan_of
 from tests.support.terminals import Program, graft_process
-from tests.support.waiting import until, until_sync
+from tests.support.waiting import never, until, until_sync
 from tests.support.web_cluster import web_cluster
 
 FLOW = """
@@ -207,3 +208,51 @@ def test_run_with_ui_serves_its_run_read_only(tmp_path):
         assert httpx2.post(f"{url}/cancel", json={}, trust_env=False, timeout=60).status_code == 403
         (tmp_path / "go").touch()
         assert run.end() == 0
+
+
+TIMEOUT_FLOW = """
+name = "expire"
+nodes.paid = { wait = "signal", timeout = "%s" }
+"""
+
+
+@pytest.mark.slow
+async def test_the_runs_of_the_ui_outlast_a_process_that_exits(tmp_path):
+    """A foreground command leaves once the runs of others only wait."""
+    (tmp_path / "expire.toml").write_text(TIMEOUT_FLOW % "3s")
+    (tmp_path / "other.toml").write_text(TIMEOUT_FLOW % "1d")
+    (tmp_path / "hold.toml").write_text('nodes.hold.run = "touch held; until test -e go; do sleep 0.05; done"')
+    data = tmp_path / "a"
+    assert graft_process("deploy", "expire.toml", "--data", "a", cwd=tmp_path)[0] == 0
+    assert graft_process("run", "other.toml", "--id", "old", "--data", "a", cwd=tmp_path)[0] == 3
+    try:
+        with Program("run", "hold.toml", "--data", "a", cwd=tmp_path):
+            await until((tmp_path / "held").exists)
+            async with open_ui(Location(str(data))) as (owner, viewer):
+                await post(owner, "/flows/expire/runs", run_id="new")
+                (tmp_path / "go").touch()
+
+                async def has_expired():
+                    return (await statuses(viewer))["new"] in ("failed", "timed_out")
+
+                await until(has_expired)
+                assert [run["run_id"] for run in (await viewer.get("/overview")).json()["interrupted"]] == ["old"]
+    finally:
+        kill_owner(data)
+
+
+@pytest.mark.release
+async def test_the_daemon_stays_for_a_run_that_the_ui_has_resumed(tmp_path):
+    (tmp_path / "expire.toml").write_text(TIMEOUT_FLOW % "1d")
+    data = tmp_path / "a"
+    assert graft_process("run", "expire.toml", "--id", "old", "--data", "a", cwd=tmp_path)[0] == 3
+    try:
+        async with open_ui(Location(str(data))) as (owner, viewer):
+            await post(owner, "/runs/old/resume")
+            daemon = read_lock_owner(data / LOCK)
+            await never(lambda: not daemon.is_alive(), 2 * IDLE_SECONDS)
+            assert (await viewer.get("/overview")).json()["interrupted"] == []
+            await post(owner, "/runs/old/cancel")
+            await until(lambda: not has_owner(data))
+    finally:
+        kill_owner(data)

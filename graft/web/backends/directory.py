@@ -6,26 +6,31 @@ this process's environment. Runs therefore outlive `graft ui`, and other command
 
 from __future__ import annotations
 
+import os
+import shlex
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
-from functools import partial
 
 import trio
 
 from graft.api.access import USER_PREFIX, TokenView
 from graft.api.membership import MemberView, RegionReport
-from graft.api.operations import Approve, Operation, Pause, Reject, Resume, Upgrade
+from graft.api.operations import Approve, Operation, Pause, Reject, Upgrade
 from graft.api.protocol import RunReader, Service
-from graft.errors import Denied, RunConflict
+from graft.api.starts import Start
+from graft.errors import Denied
 from graft.service.upgrades import check_approvals, check_async_approvals
+from graft.statuses import FINAL
 from graft.transport.headers import TOKEN_HEADER, TOKEN_HEADERS
 from graft.use_cases.connections.connection import Notify
 from graft.use_cases.connections.detached_client import open_detached
 from graft.use_cases.connections.location import Location
 from graft.use_cases.connections.shared_reads import SharedReads
+from graft.use_cases.cooperation.related_runs import resume_interrupted
 from graft.use_cases.explanations.outline import has_async_flow
 from graft.use_cases.run_environment.checks import changed_variables
 from graft.web.backend import Caller
+from graft.web.backends.keeper import RunKeeper
 from graft.web.backends.overrides import with_overrides
 
 
@@ -34,6 +39,8 @@ class DirectoryBackend:
 
     def __init__(self, location: Location, notify: Notify) -> None:
         self._location, self._notify = location, notify
+        self.data_option = f"--data {shlex.quote(os.path.abspath(location.data))}"
+        self.keeper = RunKeeper(location, notify)
         self._reads = SharedReads(location.data, location.namespace)
         self.only_namespace, self.namespaces = location.namespace, [location.namespace]
 
@@ -47,7 +54,7 @@ class DirectoryBackend:
         try:
             async with open_detached(self._location, self._notify) as client:
                 with self._reads.writing():
-                    yield with_overrides(client, submit=partial(_submit, client, caller, trio.Lock()))
+                    yield _with_keeper(client, caller, self.keeper)
         finally:
             TOKEN_HEADERS.reset(previous)
 
@@ -68,8 +75,44 @@ class DirectoryBackend:
         return ()
 
 
-async def _submit(service: Service, caller: Caller, lock: trio.Lock, operation: Operation) -> None:
-    """Submit an operation, and resume its run if that is interrupted, as the commands do."""
+def _with_keeper(service: Service, caller: Caller, keeper: RunKeeper) -> Service:
+    """Return a service that hands the runs that it starts, reopens or resumes to `keeper`."""
+    lock = trio.Lock()
+
+    async def start_run(start: Start) -> str:
+        keeper.add(run_id := await service.start_run(start))
+        return run_id
+
+    async def trigger_schedule(name: str, run_id: str | None = None) -> str:
+        keeper.add(run_id := await service.trigger_schedule(name, run_id))
+        return run_id
+
+    async def backfill_schedule(name: str, times: Sequence[int], parallel: int = 1) -> Sequence[str]:
+        keeper.add(*(run_ids := await service.backfill_schedule(name, times, parallel)))
+        return run_ids
+
+    async def submit(operation: Operation) -> None:
+        """Submit an operation, and resume its run if that is interrupted, as the commands do."""
+        await _check_token(service, caller, operation)
+        async with lock:  # a client sends one environment at a time
+            before = await service.summary(operation.run_id)
+            await service.submit(operation)
+            if not isinstance(operation, Pause):
+                await resume_interrupted(service, operation.run_id)
+                if before.is_interrupted or before.status in FINAL:  # Any other run has its own process.
+                    keeper.add(before.run_id)
+
+    return with_overrides(
+        service,
+        start_run=start_run,
+        trigger_schedule=trigger_schedule,
+        backfill_schedule=backfill_schedule,
+        submit=submit,
+    )
+
+
+async def _check_token(service: Service, caller: Caller, operation: Operation) -> None:
+    """Raise Denied if an API token would gain the rights of this process's user."""
     if isinstance(operation, Approve | Reject) and caller.user.startswith(USER_PREFIX):
         message = "an API token cannot answer an approval through `graft ui`, which would answer with its owner's roles"
         raise Denied(message, reason="role", hint="use the sign-in link, or serve the API with `graft serve`")
@@ -78,12 +121,3 @@ async def _submit(service: Service, caller: Caller, lock: trio.Lock, operation: 
         check_approvals(view, operation.plan, caller.user, caller.service_roles)
         if has_async_flow(view.plan):
             check_async_approvals((template.plan for template in view.templates), caller.user, caller.service_roles)
-    async with lock:  # a client sends one environment at a time
-        await service.submit(operation)
-        if not isinstance(operation, Pause) and (await service.summary(operation.run_id)).is_interrupted:
-            try:
-                await service.submit(Resume(operation.run_id))
-            except RunConflict:
-                run = await service.summary(operation.run_id)  # noqa: ASYNC120 - a cancelled request reports nothing
-                if run.is_interrupted:  # or else another request resumed it
-                    raise
