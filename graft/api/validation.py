@@ -71,7 +71,8 @@ def validate_base(base: str) -> str:
 def check_generation(run_id: str, generation: int, expected: int) -> None:
     """Raise RunConflict unless a run has the expected generation, which is 0 for any."""
     if expected not in (0, generation):
-        raise RunConflict(f"run {run_id} is in generation {generation}, not {expected}", hint="read it again")
+        message = f"run {run_id} has been retried or upgraded since (generation {generation}, not {expected})"
+        raise RunConflict(message, hint="read it again")
 
 
 def check_upgrade_base(run_id: str, own: str, new: str) -> None:

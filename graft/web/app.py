@@ -31,6 +31,7 @@ from graft.service.audit.trail import AuditTrail
 from graft.transport.methods import describe_requirement, may_call
 from graft.utilities.exception_groups import unwrap_group
 from graft.web import idempotency
+from graft.web.auth.gate import GATE
 from graft.web.backend import ANONYMOUS, Backend, Caller
 from graft.web.decoding import decode_body, decode_namespace, decode_parameters, read_body
 from graft.web.problems import HttpError, not_found, problem_response
@@ -111,6 +112,8 @@ class _Resource:
             await self.dispatcher.serve(route, Request(scope, receive), send)
         elif allowed := ", ".join(self.routes):
             error = HttpError(405, "method_not_allowed", f"this path supports only {allowed}")
+            if scope["method"] in ("PUT", "PATCH") and GATE in scope:
+                scope[GATE].access.report_refusal(Request(scope), error.code)
             await problem_response(error, {"Allow": allowed})(scope, receive, send)
         else:
             error = not_found("there is no such route", hint=f"{PREFIX}/openapi.json lists them")

@@ -96,6 +96,14 @@ async def test_a_paused_queue_explains_its_wait_and_reports_no_missing_worker(sh
     assert (await shop.client.wait("r")).status == "succeeded"
 
 
+async def test_a_second_pause_keeps_the_reason_of_the_first(shop):  # noqa: F811
+    await shop.workers.connect("A", MAIL)
+    for reason in ("outage", "outage", "lunch", "audit"):
+        await shop.client.pause_queue("mail", reason)
+    note = (await mail_of(shop.client)).pause_note
+    assert [note.count(reason) for reason in ("outage", "lunch", "audit")] == [1, 0, 1]
+
+
 async def test_an_unknown_or_ambiguous_queue_is_refused(shop):  # noqa: F811
     await shop.workers.connect("A", MAIL)
     for change in (shop.client.pause_queue, shop.client.resume_queue):

@@ -181,6 +181,21 @@ async def test_a_webhook_lists_a_delivery_that_the_gate_refused(api, nursery, he
     assert (await Triggers(api).status()).rejected == 1
 
 
+async def test_a_webhook_lists_a_delivery_with_another_method(api, nursery):
+    await Triggers(api).deploy(WEBHOOK, HOOKED)
+    client = connect(api, nursery, MemberAccess(api.service, WebSettings()))
+    for method in ("GET", "PUT"):  # Only the second is a delivery.
+        assert (await client.request(method, "/api/v1/flows/f/triggers/hook")).status_code == 405
+    (delivery,) = (await Triggers(api).status()).deliveries
+    assert ("send it with POST" in delivery.reason, delivery.repeats) == (True, 0)
+
+
+async def test_an_unknown_run_is_named_without_its_namespace(api):
+    for route in ("", "/stream", "/state", "/graph"):
+        problem = (await api.get(f"/runs/x{route}", params={"namespace": "billing"})).json()
+        assert problem["detail"] == "there is no run x", route
+
+
 async def test_triggers_are_broken_while_no_process_would_fire_them(tmp_path, capsys):
     async with open_api(tmp_path) as api:
         await Triggers(api).deploy(FILES, name="files")

@@ -201,11 +201,12 @@ async def destination(client, url):
 async def test_a_login_is_bound_to_its_browser_but_not_to_a_member(relying_party):
     callback = await relying_party.start("/runs?search=a%20b.c")
     assert await destination(relying_party.other, callback) == "/sign-in?error=expired"
-    assert await destination(relying_party.client, callback.copy_set_param("state", "é")) == "/sign-in?error=expired"
+    forged = callback.copy_set_param("state", "é")
+    assert (await destination(relying_party.client, forged)).startswith("/sign-in?error=expired&")
     relying_party.other.cookies = relying_party.client.cookies
     assert await destination(relying_party.other, callback) == "/runs?search=a%20b.c"
     assert (await session_of(relying_party.other))["roles"] == ["operator"]
-    assert await destination(relying_party.client, callback) == "/sign-in?error=provider"  # the code is used up
+    assert (await destination(relying_party.client, callback)).startswith("/sign-in?error=provider&")  # a used code
     assert not (await session_of(relying_party.client))["authenticated"]
 
 
@@ -222,6 +223,12 @@ async def test_a_rejected_login_opens_no_session(relying_party, api, provider):
     declined = (await relying_party.start()).copy_set_param("error", "access_denied")
     assert await destination(relying_party.client, declined) == "/sign-in?error=denied"
     assert await api.service.tokens() == []
+
+
+async def test_a_failed_login_keeps_its_destination(relying_party):
+    for root in ("", "/ns/red"):
+        declined = (await relying_party.start(f"{root}/runs?a=b")).copy_set_param("error", "access_denied")
+        assert await destination(relying_party.client, declined) == f"{root}/sign-in?error=denied&next=%2Fruns%3Fa%3Db"
 
 
 async def test_the_providers_reason_is_audited(relying_party, api):

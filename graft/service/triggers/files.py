@@ -10,6 +10,7 @@ import stat
 from collections.abc import AsyncGenerator, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
+from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -23,10 +24,12 @@ from graft.storage.directory import BUNDLES, FILES, LOGS
 from graft.worker.workspace import SCRATCH
 
 MAX_FILES: Final = 100_000
+MAX_NEAR_MATCHES: Final = 1000  # the paths among which those in another case are looked for
 MAX_WAITING: Final = 3  # the files whose wait is explained
 PARTIAL_SUFFIXES: Final = (".tmp", ".temp", ".part", ".partial", ".filepart", ".crdownload", "~")
 HIDDEN_PREFIXES: Final = (".", "~$")
 SKIPPED: Final = "is skipped, because its name marks it as hidden or partial"
+OTHER_CASE: Final = "is skipped, because the pattern is case-sensitive"
 
 _ESCAPED = re.compile(r"\[([*?[])\]")  # by `glob.escape`
 _WILDCARD = re.compile(r"[*?[]")
@@ -145,13 +148,18 @@ def find_files(pattern: str, marker: str) -> Iterator[FileVersion]:
     skips_hidden = not any(part.startswith(HIDDEN_PREFIXES) for part in rest)
     suffixes = tuple(suffix for suffix in PARTIAL_SUFFIXES if not pattern.lower().endswith(suffix))
     skips_markers = not pattern.lower().endswith(marker.lower())
-    for count, path in enumerate(root.glob("/".join(rest))):
-        if count >= MAX_FILES:
+    matches: set[Path] = set()
+    for path in root.glob("/".join(rest)):
+        matches.add(path)
+        if len(matches) > MAX_FILES:
             raise ValueError(f"more than {MAX_FILES:,} files match; move the processed ones elsewhere")
         is_hidden = skips_hidden and any(part.startswith(HIDDEN_PREFIXES) for part in path.parts[len(root.parts) :])
         name = path.name.lower()
         if not (skips_markers and name.endswith(marker.lower())) and (file := _version_of(str(path), marker)):
             yield file._replace(obstacle=SKIPPED) if is_hidden or name.endswith(suffixes) else file
+    for path in islice(root.glob("/".join(rest), case_sensitive=False), MAX_NEAR_MATCHES):
+        if path not in matches and (file := _version_of(str(path), "")):
+            yield file._replace(obstacle=OTHER_CASE)
 
 
 def _split_pattern(pattern: str) -> tuple[Path, tuple[str, ...]]:

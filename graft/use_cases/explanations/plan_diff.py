@@ -21,7 +21,7 @@ Facts = dict[str, str]
 STRUCTURAL_FIELDS = frozenset({"name", "nodes", "finals", "block", "directory", "all_blocks", "flow_paths"})
 """Fields that describe a record's position rather than its behaviour."""
 
-_FILE_KEYS = {"computed_rate": "rate", "hooks": "on"}  # fields with a different name in flow files
+_FILE_KEYS = {"computed_rate": "rate", "hooks": "on", "is_optional": "optional"}  # by the names that users know
 _PARTS = "tuple[str | Tree, ...]"  # literals interleaved with expressions
 
 

@@ -44,7 +44,7 @@ class Access(Protocol):
         """Return the caller, or None without valid credentials."""
 
     def report_refusal(self, request: Request, code: str) -> None:
-        """Take note of a request that the gate has refused, with the code of the problem."""
+        """Take note of a request that was refused before it reached a route, with the code of the problem."""
 
     async def sign_out(self, request: Request, response: Response) -> None:
         """End the request's session, which `identify` has accepted."""

@@ -27,6 +27,7 @@ WEBHOOK_PATH: Final = re.compile(f"{PREFIX}/flows/([^/]+)/triggers/([^/]+)")
 WEBHOOK_REFUSALS: Final = {  # They do not quote the request, which anyone can send.
     "host": "its Host header names another host; set `web.address`, or add the name to `web.allowed_hosts`",
     "origin": "it has the Origin of another site, as if a page had sent it; deliver it from a server",
+    "method_not_allowed": "its method is PUT or PATCH; send it with POST",
 }
 
 

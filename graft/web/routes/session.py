@@ -12,6 +12,7 @@ from starlette.responses import RedirectResponse, Response
 
 from graft.engine.driver.state.answers import admitted_as
 from graft.errors import Denied
+from graft.namespaces import NAMESPACE
 from graft.observability.audit import SIGNED_IN, AuditRecord
 from graft.security.grants import granted_namespaces, roles_in
 from graft.service.audit.trail import commit_record
@@ -21,6 +22,7 @@ from graft.web.auth.gate import GATE, IDENTITY
 from graft.web.auth.local import LocalAccess
 from graft.web.auth.member import MemberAccess
 from graft.web.auth.oidc import WITH_GROUPS, WITHOUT_GROUPS, GroupsNotRequested, Login, OidcProvider, describe_error
+from graft.web.backends.directory import DirectoryBackend
 from graft.web.problems import HttpError, not_found
 from graft.web.routing import PREFIX, PUBLIC, Call, Route
 
@@ -28,6 +30,7 @@ CALLBACK: Final = "/session/oidc/callback"
 LOGIN_COOKIE: Final = "login"  # VERIFIER.PAGE
 LOGIN_SECONDS: Final = 600
 _OWN_PAGE: Final = re.compile(r"/(?!/)[^\\\x00-\x1f\x7f]*")  # browsers read `//host` and `/\host` as another site
+_NAMESPACE_PATH: Final = re.compile(rf"/ns/{NAMESPACE.pattern}(?=/)")
 MAX_PAGE_LENGTH: Final = 3000  # percent-encoded, so that it fits in a cookie
 
 
@@ -48,6 +51,7 @@ class Session:
         namespaces: The namespaces that the caller can switch to.
         admitted_as: The entries of an approval's `by` that admit the caller.
         accepts_tokens: False if the server acts with its own credentials, as `graft ui --server` does.
+        data_option: For the owner of `graft ui`, the option by which a command reaches its data directory.
     """
 
     authenticated: bool
@@ -62,6 +66,7 @@ class Session:
     namespaces: list[str]
     admitted_as: list[str]
     accepts_tokens: bool
+    data_option: str
 
 
 @frozen
@@ -75,6 +80,7 @@ async def get_session(call: Call) -> Session:
     """Return the caller's name and roles, and the ways to sign in."""
     access, identity, roles = _access(call), _identity(call), call.caller.roles
     member = access if isinstance(access, MemberAccess) else None
+    backend = call.backend
     return Session(
         authenticated=bool(roles),
         user=call.caller.user,
@@ -88,6 +94,7 @@ async def get_session(call: Call) -> Session:
         namespaces=_namespaces(call),
         admitted_as=sorted(admitted_as(call.caller.user, call.caller.service_roles)),
         accepts_tokens=access is not None and access.accepts_tokens,
+        data_option=backend.data_option if isinstance(backend, DirectoryBackend) and identity.session else "",
     )
 
 
@@ -142,7 +149,7 @@ async def _redirect_to_provider(call: Call, login: Login, next_page: str) -> Res
     try:
         response = RedirectResponse(await provider.authorization_url(login), 303)
     except Denied as error:
-        return _failure(call, error)
+        return _failure(call, error, next_page)
     page = quote(next_page, safe="")
     cookie = f"{login.verifier}.{page if len(page) <= MAX_PAGE_LENGTH else ''}"
     access.origins.set_cookie(call.request, response, LOGIN_COOKIE, cookie, LOGIN_SECONDS)
@@ -167,7 +174,7 @@ async def finish_oidc_login(call: Call) -> Response:
     except GroupsNotRequested:
         return await _redirect_to_provider(call, login.repeat(WITH_GROUPS), unquote(page))
     except Denied as error:
-        return _failure(call, error)
+        return _failure(call, error, unquote(page))
     response = _redirect(call, unquote(page))
     access.origins.delete_cookie(call.request, response, LOGIN_COOKIE)
     identity = await access.sign_in(call.request, response, caller.user, caller.roles, alias=caller.alias)
@@ -198,10 +205,14 @@ def _redirect(call: Call, page: str) -> Response:
     return RedirectResponse(call.request.scope["root_path"] + (page if _OWN_PAGE.fullmatch(page) else "/"), 303)
 
 
-def _failure(call: Call, error: Denied) -> Response:
-    """Return to the sign-in page with the reason. Only the audit log gets the details."""
+def _failure(call: Call, error: Denied, next_page: str = "") -> Response:
+    """Return to the sign-in page with the reason and the destination. Only the audit log gets the details."""
     call.request.scope[GATE].record_denial(call.request, f"login_{error.reason}", error.message)
-    return _redirect(call, f"/sign-in?error={error.reason}")
+    match = _NAMESPACE_PATH.match(next_page)
+    root = match[0] if match else ""
+    page = next_page.removeprefix(root)
+    destination = "" if page in ("", "/") else f"&next={quote(page, safe='')}"
+    return _redirect(call, f"{root}/sign-in?error={error.reason}{destination}")
 
 
 async def _record_sign_in(call: Call, identity: Identity) -> None:

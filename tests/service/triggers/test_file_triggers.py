@@ -148,3 +148,10 @@ async def test_trigger_does_not_take_over_from_one_that_it_was_deployed_with(tri
     await triggers.deploy(AT_ONCE + "name = 'audit'")
     await triggers.poll()
     assert await triggers.texts() == ["jan.csv 1"] * 2
+
+
+def test_a_file_that_matches_only_in_another_case_is_reported(tmp_path):
+    for name in ("Report.XLSX", "b.xlsx", "c.txt"):
+        write(tmp_path / name)
+    files = {os.path.basename(file.path): file.obstacle for file in find_files(f"{tmp_path}/*.xlsx", "")}
+    assert files == {"b.xlsx": "", "Report.XLSX": "is skipped, because the pattern is case-sensitive"}

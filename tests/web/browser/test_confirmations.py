@@ -143,7 +143,7 @@ def test_a_rerun_that_was_previewed_before_a_repair_is_a_conflict(browser, page,
         (tmp_path / "app.src").write_text("fixed")
         assert graft_process("retry", "r", "--stale", "keep", cwd=tmp_path)[0] == 0
         button(dialog, "Rerun").click()
-        expect(dialog).to_contain_text("run r is in generation 2, not 1")
+        expect(dialog).to_contain_text("run r has been retried or upgraded since")
         expect(dialog).to_contain_text("app.src, which build reads, has changed")  # only the new plan has this
     assert (tmp_path / "tested").read_text().split() == ["x", "x"]
 

@@ -22,6 +22,7 @@ from graft.engine.operations.expiry import EXPIRED
 from graft.engine.operations.interaction import request_number
 from graft.engine.records import Run, canonical_json
 from graft.errors import RunConflict
+from graft.namespaces import unqualified
 from graft.plan.defaults import without_marks
 from graft.statuses import FINAL, REQUEST_PREFIX
 
@@ -38,7 +39,7 @@ class InteractionReader:
     def run(self, run_id: str) -> Run:
         """Return the record of a run, which for a live one is the engine's own."""
         if (no := self._view.run_no(run_id)) is None:
-            raise self._view.unknown_run(f"there is no run {run_id}")
+            raise self._view.unknown_run(f"there is no run {unqualified(run_id)}")
         return self._values.run(no)
 
     def published(self, run_id: str, messages: Set[int]) -> PublishedView:
