@@ -125,6 +125,11 @@ if TYPE_CHECKING:
     from graft_dsl.python import value as value
     from graft_dsl.python.prepared_calls import PreparedCall as PreparedCall
 
+if sys.version_info >= (3, 15) and sys.get_lazy_imports() == "all":
+    from graft.utilities.lazy_imports import keep_own_imports_eager
+
+    keep_own_imports_eager()
+
 sys.meta_path.append(AliasImporter())
 
 

@@ -1,5 +1,11 @@
-"""Graft's lazy package exports (PEP 562), and the placeholders of a program's `lazy import` statements (PEP 810)."""
+"""Graft's lazy exports (PEP 562) and imports (PEP 810), and the placeholders of a program's `lazy import` statements.
 
+The modules that the definition of an app imports have `__lazy_modules__`, which Python 3.14 ignores. A list names only
+Graft's modules and msgspec, since a user's file could shadow a standard module that loads late. It never names a module
+that is imported for its side effects, or one that an audit hook, a signal handler or a fork hook uses.
+"""
+
+import sys
 import types
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -17,6 +23,40 @@ def lazy_exports(package: str, names_by_module: Mapping[str, Sequence[str]]) -> 
         return getattr(import_module(f"{package}.{modules[name]}"), name)
 
     return get_attribute
+
+
+def _lazy_modules_of(name: str | None) -> Sequence[str] | None:
+    """Return the `__lazy_modules__` of one of Graft's modules, or None for any other module."""
+    if name is None or name.partition(".")[0] not in ("graft", "graft_dsl"):
+        return None
+    return getattr(sys.modules.get(name), "__lazy_modules__", ())
+
+
+def import_lazy_modules() -> None:
+    """Load what Graft's modules would import on first use, in a process that prepares for later work."""
+    count = 0
+    while count != len(sys.modules):
+        count = len(sys.modules)
+        for importer in list(sys.modules):
+            for name in _lazy_modules_of(importer) or ():
+                import_module(name)
+
+
+if sys.version_info >= (3, 15):
+
+    def keep_own_imports_eager() -> None:
+        """Exempt Graft's imports, apart from its `__lazy_modules__`, from `-X lazy_imports=all`.
+
+        An audit hook that resolves a lazy name is called again by that import, which then fails as a cycle.
+        """
+        earlier = sys.get_lazy_imports_filter()
+
+        def is_lazy(importer: str | None, name: str, fromlist: tuple[str, ...] | None) -> bool:
+            if (listed := _lazy_modules_of(importer)) is not None:
+                return name in listed
+            return earlier is None or earlier(importer, name, fromlist)
+
+        sys.set_lazy_imports_filter(is_lazy)
 
 
 def is_lazy_import(value: object) -> bool:

@@ -124,3 +124,37 @@ def test_declaring_an_app_imports_no_event_loop_or_protocol(tmp_path):
     (tmp_path / "shop.py").write_text(dedent(SHOP))
     check = "assert not (found := {'asyncio', 'google.protobuf', 'grpclib', 'trio', 'xml'} & sys.modules.keys()), found"
     assert not packages_imported_by(f"import shop; {check}", tmp_path, {}) & FORBIDDEN
+
+
+needs_lazy_imports = pytest.mark.skipif(sys.version_info < (3, 15), reason="Python 3.14 has no lazy imports")
+
+
+@needs_lazy_imports
+def test_declaring_an_app_defers_the_compiler_and_the_records(tmp_path):
+    """The ratchet runs on Python 3.14, so it does not notice an import that is missing from `__lazy_modules__`."""
+    (tmp_path / "shop.py").write_text(dedent(SHOP).replace("import graft.database", ""))
+    statement = "before = set(sys.modules); import shop; new = sys.modules.keys() - before"
+    check = "assert len(new) <= 200 and not new & {'msgspec', 'graft.plan.records'}, sorted(new)"
+    packages_imported_by(f"{statement}; {check}", tmp_path, {})
+
+
+@needs_lazy_imports
+def test_cached_task_sees_its_inputs_when_all_imports_are_lazy(tmp_path):
+    flow = """
+        import graft, helper
+
+        @graft.task(cache="1d")
+        def read() -> int:
+            return int(open("number").read()) + helper.ONE
+
+        @graft.flow
+        async def main() -> int:
+            return await read()
+    """
+    (tmp_path / "flow.py").write_text(dedent(flow))
+    (tmp_path / "helper.py").write_text("ONE = 1")
+    command = [sys.executable, "-X", "lazy_imports=all", "-m", "graft", "run", "flow.py"]
+    for number in (1, 20):
+        (tmp_path / "number").write_text(str(number))
+        done = subprocess.run(command, cwd=tmp_path, env=environment(), capture_output=True, text=True, timeout=120)
+        assert done.stdout.strip() == f'{{"result": {number + 1}}}', done.stderr

@@ -17,6 +17,7 @@ from graft.apps.loading import load_object
 from graft.errors import GraftError, UsageError
 from graft.sdk.client_threads import client_threads
 from graft.sdk.direct.routes import routes
+from graft.utilities.lazy_imports import import_lazy_modules
 
 
 class Preloader:
@@ -38,6 +39,7 @@ class Preloader:
             app._code_digest()  # A Django app discovers its modules on first use.
             if lifespan is not None:
                 load_object(lifespan)
+        import_lazy_modules()  # Otherwise each child would have its own copies.
         # The import may have enqueued a task. The next call connects again.
         routes.shutdown()
         client_threads.shutdown()
