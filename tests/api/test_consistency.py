@@ -72,6 +72,7 @@ def test_a_request_has_a_field_for_each_parameter_and_no_other(name):
     used = {"read" if key == "stale" else RPCS[name].field(key) for key in parameters_of(getattr(Client, name))}
     fields = set(rpc_method(name).request.DESCRIPTOR.fields_by_name)
     extra = {"summary": {"around", "brief", "references"}, "advance_failover": {"resume"}, "create_token": {"id"}}
+    extra["artifacts"] = {"with_withheld"}  # It shares its request with `final_files`.
     assert used <= fields
     assert fields - used - {"read", "environment"} == extra.get(name, set())
 
