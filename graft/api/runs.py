@@ -464,7 +464,7 @@ class InboxItem:
             A flow has an `invalid_schedule` if its current version cannot serve one that a program has created.
             The cluster has an `upgrade` until `graft member finalize-upgrade`, once all its members are upgraded.
             `reassigned_key` is a notice that a map ran again with other items under the same idempotency keys.
-            An `exception` has parked a flow with `on_error="park"`.
+            An `exception` has parked a flow with `on_error="park"`. A run is `late` from its deadline until it ends.
             A `failed_alias` is a failed run that blocks its alias, and `unread` lists messages that no run has read.
         ask: The prompt, or the reason for waiting.
         fields: The type of each field of an approval form, by name.

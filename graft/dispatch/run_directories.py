@@ -105,7 +105,7 @@ class RunDirectories(MemberObserver):
         if paths is None or not paths.since_ns:
             run = self.find_run(number)
             assert run is not None, "a run with an attempt is in the state"
-            if run.caller and self.find_run(run.caller) is not None:
+            if run.caller not in (0, number) and self.find_run(run.caller) is not None:
                 self._callers[number] = run.caller
                 return self.paths_of(run.caller)
             expected = self._paths(f"{number}-{crc32(run.id.encode()):08x}")

@@ -11,15 +11,17 @@ unassessed in the entry that finishes it, so the next leader makes the final rep
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from functools import partial
+from itertools import count
 
 import msgspec
 
 from graft.engine import scopes, suspects
 from graft.engine.backlog import moves
 from graft.engine.commands import ReportAnomalies
-from graft.engine.records import NONE, Run, Step, anomaly_key, unassessed_key
+from graft.engine.graph import PlanGraph
+from graft.engine.records import NONE, Run, Step, anomaly_key, id_key, unassessed_key
 from graft.engine.scheduler import admission, shared_pools
 from graft.engine.state import Section, State
 from graft.ids import hook_id
@@ -36,17 +38,29 @@ def sections(s: State) -> Iterator[Section]:
 
 
 def _start_call(s: State, event: str, caller: Run, step: Step | None) -> None:
-    _start_hook(s, event, caller, _payload(caller, step))
+    start(s, s.plans[caller.plan].hooks[event], caller, caller.base, _payload(caller, step))
 
 
-def _start_hook(s: State, event: str, caller: Run, payload: dict[str, object]) -> None:
-    """Start the hook that `caller` has for `event`."""
-    graph = s.plans[caller.plan].hooks[event]
+def start(s: State, graph: PlanGraph, caller: Run | None, base: str, payload: Mapping[str, object]) -> Run:
+    """Start a hook. One that no run has triggered is its own caller."""
     s.plans[graph.hash] = graph
     s.write("plans", bytes.fromhex(graph.hash), encode(graph.plan))
-    s.edit(caller)
-    caller.hooks += 1
-    run = admission.add(s, hook_id(caller.id, caller.hooks), graph, caller.base)
+    if caller is None:
+        ids = (f"{graph.plan.stored_name}-{number}" for number in count(s.meta.next_run))
+        run = admission.add(s, next(id for id in ids if s.shelf.row(id_key(id)) is None), graph, base)
+        run.caller = run.no
+    else:
+        s.edit(caller)
+        caller.hooks += 1
+        run = admission.add(s, hook_id(caller.id, caller.hooks), graph, base)
+        _inherit(s, run, caller)
+    s.index_run(run)
+    s.record_event(run.no, 0, NONE, "running", "", 1)
+    scopes.start_root(s, scopes.create_root(s, run, _encode(payload)), {}, frozenset())
+    return run
+
+
+def _inherit(s: State, run: Run, caller: Run) -> None:
     run.caller = caller.no
     run.priority = caller.priority
     run.tenant = caller.tenant
@@ -55,9 +69,6 @@ def _start_hook(s: State, event: str, caller: Run, payload: dict[str, object]) -
     # A hook starts on its caller's release, so it has not tried those that were offered since the caller joined that.
     run.moved = caller.moved
     run.may_repeat = suspects.is_suspect(s, caller)
-    s.index_run(run)
-    s.record_event(run.no, 0, NONE, "running", "", 1)
-    scopes.start_root(s, scopes.create_root(s, run, _encode(payload)), {}, frozenset())
 
 
 def _payload(run: Run, step: Step | None) -> dict[str, object]:
@@ -85,5 +96,6 @@ def report(s: State, command: ReportAnomalies) -> str | None:
         if not s.known_ids.get(key := anomaly_key(run.no, anomaly_id)):
             s.claim_id(key, run.no)
             s.write("values", key, record)
-            _start_hook(s, ANOMALY_EVENT, run, {"status": run.status, "error": None, "anomaly": msgspec.Raw(record)})
+            payload = {"status": run.status, "error": None, "anomaly": msgspec.Raw(record)}
+            start(s, s.plans[run.plan].hooks[ANOMALY_EVENT], run, run.base, payload)
     return None

@@ -63,6 +63,7 @@ from attrs import evolve
 
 from graft.engine import (
     calls,
+    deadlines,
     deferred_failures,
     errors,
     expansion,
@@ -752,6 +753,7 @@ def _end_run(s: State, run: Run, scope: Scope, error: ErrorRecord | None) -> Non
     peer_waits.wake(s, run)
     triggers.run_finished(s, run)
     carried_files.run_finished(s, run)
+    deadlines.run_finished(s, run)
     if ANOMALY_EVENT in s.plans[run.plan].hooks:
         s.write("keys", unassessed_key(run.no), run_key(run.no))
     if run.status in HOOKS:

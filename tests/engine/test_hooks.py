@@ -23,7 +23,7 @@ HOUR_MS = 3_600_000
 
 
 def with_hooks(
-    *nodes: Node, events: tuple[str, ...] = tuple(sorted(EVENTS.keys() - {"anomaly"})), **options: Any
+    *nodes: Node, events: tuple[str, ...] = tuple(sorted(EVENTS.keys() - {"anomaly", "late"})), **options: Any
 ) -> Plan:
     hooks = tuple(Node(event, PythonAction("shop:tell"), **options) for event in events)
     return Plan("flow", flow(*nodes).blocks, hooks=hooks)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable
 
 import pytest
 
@@ -15,6 +16,7 @@ from tests.simulators.engine.bugs import BUGS, find_bug
 from tests.simulators.engine.command import shrink_trial
 from tests.simulators.engine.harness import EngineHarness
 from tests.simulators.engine.injectors import INJECTORS
+from tests.simulators.engine.late_trials import SCHEDULE_KINDS, draw_late
 from tests.simulators.engine.reference_model import FlatFlow
 from tests.simulators.engine.runner import run_trial
 from tests.simulators.engine.trial import KINDS, Trial, draw, draw_with_hits, loads
@@ -52,6 +54,39 @@ def test_a_bug_in_hits_is_found(target: str, old: str, new: str) -> None:
         assert any(run_trial(draw_with_hits(seed)).rule for seed in range(500))
 
 
+@pytest.mark.parametrize("seeds", release_unless([(22, 28, 36, 40, 62), range(150)], lambda seeds: 0 not in seeds))
+def test_late_hooks_agree_with_their_model(seeds: Iterable[int]) -> None:
+    fired = Counter()
+    for seed in seeds:
+        verdict = run_trial(draw_late(seed))
+        assert not verdict.rule, f"seed {seed}: {verdict.text}"
+        fired += verdict.fired
+    assert fired.keys() >= {
+        "late run",
+        "missed time",
+        "joint alert",
+        "shelved",
+        "retry",
+        "backfill",
+        "remove",
+        "reload",
+    }
+
+
+@pytest.mark.release
+@pytest.mark.parametrize(
+    ("target", "old", "new"),
+    [
+        ("deadlines:run_started", "run.backfill or ", ""),
+        ("deadlines:run_reopened", "run.late_at > s.meta.wall", "run.late_at"),
+        ("lateness:sections", "report.quiet_until <= s.meta.wall", "True"),
+    ],
+)
+def test_a_bug_in_late_hooks_is_found(target: str, old: str, new: str) -> None:
+    with planted(Bug("late", "a wrong alert", "", (edit(f"engine.{target}", old, new),))):
+        assert any(run_trial(draw_late(seed)).rule for seed in range(100))
+
+
 def test_reference_model_handles_a_race_loser_that_never_started() -> None:
     """Its catch handler is skipped. The model used to wait for it forever in one of 25,000 seeds."""
     step = PythonAction("m:f")
@@ -79,7 +114,7 @@ def test_trial_is_deterministic(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_every_fault_kind_has_an_injector() -> None:
-    assert KINDS.keys() == INJECTORS.keys()
+    assert {*KINDS, *SCHEDULE_KINDS} == INJECTORS.keys()
 
 
 QUICK = [bug for bug in BUGS if bug.name in ("21", "23", "25", "26", "27", "30")]

@@ -12,8 +12,9 @@ from graft.api.starts import Start
 from graft.calendars import describe_cron
 from graft.cli import main
 from graft.config.settings import WebSettings
-from graft.engine.driver.scheduler import MISSED, NOT_DEPLOYED
+from graft.engine.driver.scheduler import NOT_DEPLOYED
 from graft.engine.records import ScheduleFiring
+from graft.engine.registries.schedules import MISSED
 from graft.errors import UsageError
 from graft.member.server.process import open_member_process
 from graft.use_cases.connections.location import Location

@@ -78,12 +78,15 @@ RUN_IN_HOOK: Any = {
     "anomaly": (("anomaly", ANOMALY),),
 }
 """Additional fields of `run` by hook. `success` also has `outputs`."""
+LATE: Any = ("record", (("count", "int"), ("first", ("list", "string")), ("message", "string")))
+RUN_IN_LATE_HOOK: Any = ("record", (("name", "string"), ("late", LATE)))
 RUN_IN_FINALLY: Any = ("record", (*RUN[1], ("status", RUN_STATUS), ("error", ("optional", ERROR))))
 TEXT_HEADS = frozenset({"string", "int", "float", "bool", "date", "datetime", "duration", "bytes", "enum", "any"})
 _IN_HOOKS = (
     "hooks can read `params` and `run`, but not nodes; `success` has `run.outputs`, and `failure` and `give_up` have "
     "`run.error`"
 )
+_IN_LATE_HOOK = "a `late` hook reports on any number of runs, so it can read only `run.name`, `run.late` and `secrets`"
 _FILES_HINT = "pass the files as the whole value of an `env` variable, which gets the paths of their copies as JSON"
 _NAMED_NODE = re.compile(r"nodes\[\s*['\"]([^'\"]*)")
 
@@ -241,6 +244,8 @@ class ExpressionTyper:
         absent: set[str] = set()
         for ref in parsed.refs if self.only is None else ():
             self.bind_variable(block, node, expr, ref, types, absent)
+        if self.is_late_hook(node):
+            types = {name: type_ for name, type_ in types.items() if name not in ("params", "state")}
         forbidden = {} if may_be_secret(expr.key, node) or is_passed_secret(node, expr) else NO_SECRETS
         nodes = VisibleNodes(block, quiet=self.flow.report.errors > MAX_SUGGESTIONS)
         self.check_file_interpolation(expr, types)
@@ -363,7 +368,7 @@ class ExpressionTyper:
         if code == "GR120" and self.only is not None:
             notes = [f"only {format_names(self.only, 'and')} can be used here"]
         elif is_hook and (code == "GR120" or message.startswith("`run` has no field")):
-            notes = [_IN_HOOKS]
+            notes = [_IN_LATE_HOOK if self.is_late_hook(node) else _IN_HOOKS]
         elif code == "GR120" and expr in self.flow.default_leaves:
             notes = ["defaults are shared, so they cannot reference nodes"]
         self.flow.report.error(
@@ -433,10 +438,15 @@ class ExpressionTyper:
         elif block is not None and node is not None:
             self.bind_item_variable(block, node, expr, ref, types)
 
+    def is_late_hook(self, node: NodeDecl | None) -> bool:
+        return node is not None and self.flow.hooks.get("late") is node
+
     def run_type(self, block: BlockDecl | None, node: NodeDecl | None) -> Any:
         """Return the type of `run`, which has more fields in hooks, undos and `finally` nodes."""
         if node is None:
             return RUN
+        if self.is_late_hook(node):
+            return RUN_IN_LATE_HOOK
         if self.flow.hooks.get(node.name) is node:
             outputs = (("outputs", self.flow.result),) if node.name == "success" else ()
             return ("record", (*RUN[1], ("status", RUN_STATUS), *RUN_IN_HOOK[node.name], *outputs))

@@ -66,8 +66,8 @@ def _child(table: _Table, name: str | int) -> _Table:
         case _NodeTable():
             row = _node_rows(table, ()).get(str(name))
             return None if row is None else row.shape
-        case AttachedNode():
-            return _child(_NodeTable(is_inner=True), name)
+        case AttachedNode(own_keys):
+            return _child(own_keys, name) or _child(_NodeTable(is_inner=True), name)
         case Form():
             return PARAM
         case TableOf(element):
@@ -83,8 +83,8 @@ def _rows_of(table: _Table, present: Sequence[str]) -> Mapping[str, KeyRow]:
     match table:
         case _NodeTable():
             return _node_rows(table, present)
-        case AttachedNode():
-            return _node_rows(_NodeTable(is_inner=True), present)
+        case AttachedNode(own_keys):
+            return {**_rows_of(own_keys, present), **_node_rows(_NodeTable(is_inner=True), present)}
         case Fields(keys) | ListOf(Fields(keys)):
             return _rows(keys)
     return {}

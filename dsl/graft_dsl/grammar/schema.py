@@ -156,6 +156,14 @@ def _attached() -> Schema:
     }
 
 
+def _attached_or_target(shape: AttachedNode) -> Schema:
+    if shape.own_keys is None:
+        return {"anyOf": [{"$ref": "#/definitions/attached"}, _string_schema(Text())]}
+    own = _shape(shape.own_keys)
+    task = _attached()
+    return task | {"properties": own["properties"] | task["properties"], "required": own["required"]}
+
+
 def _modifier(modifier: Modifier) -> Schema:
     if modifier.name == "retry":
         return {"description": modifier.doc, "allOf": [{"$ref": "#/definitions/retry"}]}
@@ -292,5 +300,5 @@ _WRITERS: dict[type, Callable[[Any], Schema]] = {
     Nodes: lambda shape: {"$ref": "#/definitions/nodes"},
     Templates: lambda shape: {"type": "object", "additionalProperties": {"$ref": "#/definitions/template"}},
     Form: lambda shape: {"type": "object", "additionalProperties": _shape(PARAM)},
-    AttachedNode: lambda shape: {"anyOf": [{"$ref": "#/definitions/attached"}, _string_schema(Text())]},
+    AttachedNode: _attached_or_target,
 }

@@ -204,6 +204,8 @@ class Form(msgspec.Struct, frozen=True):
 class AttachedNode(msgspec.Struct, frozen=True):
     """A task attached to another node. A string is shorthand for a `python` target."""
 
+    own_keys: Fields | None = None  # those that it has besides the keys of a task
+
 
 Shape = (
     Text

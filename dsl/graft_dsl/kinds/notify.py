@@ -17,6 +17,7 @@ HOOK_MESSAGES: Final = {
     "waiting": ("warning", "${ run.name } needs attention", "${ run.id }/${ run.step.path }: ${ run.step.reason }"),
     "give_up": ("failure", "${ run.name } gave up", "${ run.id }/${ run.step.path }: ${ run.step.reason }"),
     "anomaly": ("warning", "${ run.name } has an anomaly", "Run ${ run.id }: ${ run.anomaly.message }"),
+    "late": ("warning", "${ run.name } is late", "${ run.late.message }"),
 }
 """The default level, title and body, by hook."""
 

@@ -53,6 +53,10 @@ OLD_HISTORIES: Final = _prefix("old histories")
 GATES: Final = _prefix("gates")
 """The rows of `graft.engine.scheduler.idle_gates`, by day and key. They exist whether or not any run is shelved."""
 
+DEADLINES: Final = _prefix("deadlines")
+LATE_RUNS: Final = _prefix("late runs")
+"""The rows of `graft.engine.deadlines`, and the unfinished runs that have missed theirs, shelved or not."""
+
 ALL_HOOKS: Final = _prefix("all hooks")
 """The counter of shelved hooks."""
 

@@ -133,7 +133,11 @@ class Shelf:
         """Return the record of a run if it is shelved. It must not be edited."""
         if no in self.unwritten:
             return self.unwritten[no].run
-        data = self._stored("runs", run_key(no)) if self.has(no) else None
+        return self.stored_record(no) if self.has(no) else None
+
+    def stored_record(self, no: int) -> Run | None:
+        """Return a copy of a run's stored record, which is current if the engine does not hold the run."""
+        data = self._stored("runs", run_key(no))
         run = None if data is None else decode_record("runs", data)
         return run if isinstance(run, Run) else None
 

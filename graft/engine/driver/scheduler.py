@@ -12,13 +12,14 @@ from __future__ import annotations
 import heapq
 import math
 from functools import lru_cache, partial
+from itertools import islice, takewhile
 from typing import Any, Final
 
 import msgspec
 from attrs import evolve
 
 from graft.api.validation import scheduled_params
-from graft.calendars import Due, first_common_time, next_due, next_start
+from graft.calendars import MAX_TIMES_PER_CALL, Due, first_common_time, next_due, next_start, scheduled_times
 from graft.engine import Engine
 from graft.engine.batches import BATCH_SIZE
 from graft.engine.commands import Command, FireSchedule, SetClockOffset, UnpauseRun
@@ -28,10 +29,11 @@ from graft.engine.driver.state.evaluation import concurrency_key
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
 from graft.engine.records import Schedule
-from graft.engine.registries.schedules import attended_at, is_full, target
+from graft.engine.registries.schedules import MISSED, attended_at, is_full, is_silenced, target
 from graft.errors import GraftError
 from graft.interfaces import Clock
 from graft.plan.deployment import LATE_MS, DeclaredSchedule, decode_schedule, encode_schedule, scheduled_run_id
+from graft.plan.hooks import LATE_EVENT
 from graft.statuses import INTERRUPTED
 
 RETRY_SECONDS: Final = 1.0  # while a proposal is in flight or the schedule's queue is full
@@ -39,7 +41,6 @@ MAX_FIRINGS_PER_POLL: Final = 20  # schedules fired per poll, which blocks Raft
 MAX_INDEXED_PER_POLL: Final = 200  # changed schedules whose next time a poll computes
 MAX_IN_FLIGHT: Final = 200  # proposals, so that a burst leaves room for other commands
 MAX_REASON_LENGTH: Final = 500
-MISSED: Final = "missed: no scheduler was running"
 NOT_DEPLOYED: Final = "not started: its flow is not deployed"
 
 
@@ -107,7 +108,7 @@ class Scheduler:
         for name in heapq.nsmallest(MAX_INDEXED_PER_POLL, state.changed_schedules):
             state.changed_schedules.remove(name)
             schedule = state.schedules.get(name)
-            if self.is_firing and schedule is not None and not schedule.paused:
+            if self.is_firing and schedule is not None and not is_silenced(schedule):
                 self._wake_at(name, next_start(*pending_times(schedule)))
         if len(self._heap) > 2 * len(state.schedules):
             self._wakes = {name: time for name, time in self._wakes.items() if name in state.schedules}
@@ -125,7 +126,7 @@ class Scheduler:
             return None
         del self._wakes[name]
         schedule = self._engine.state.schedules.get(name)
-        return None if schedule is None or schedule.paused or name in self._in_flight else schedule
+        return None if schedule is None or is_silenced(schedule) or name in self._in_flight else schedule
 
     def _resume_interrupted(self) -> list[Order]:
         """Resume a batch of interrupted scheduled and triggered runs, since no user is attached to do so."""
@@ -142,7 +143,7 @@ class Scheduler:
         """Allow the next proposal. A rejected one is repeated after a while."""
         self._in_flight.discard(command.schedule)
         if (schedule := self._engine.state.schedules.get(command.schedule)) is not None:
-            if schedule.last_time < command.scheduled_time:
+            if schedule.paused or schedule.last_time < command.scheduled_time:
                 self._retry(schedule, self._time.clock())
             else:
                 self._engine.state.changed_schedules.add(schedule.name)
@@ -155,11 +156,16 @@ class Scheduler:
         state = self._engine.state
         encoded, after = pending_times(schedule)
         rule = _decode_rule(encoded)
+        if schedule.paused:
+            after = max(after, schedule.missed_until)
         start = next_start(encoded, after)
         if start is None or start > now:
             self._wake_at(schedule.name, start)
             return None
         plan, _ = target(state, schedule)
+        if schedule.paused:  # Nobody has asked for this pause, so its times are late.
+            times = self._missed_times(plan, rule, after, now + 1)
+            return FireSchedule(schedule.name, 0, plan, missed_times=times, **self._time.stamp()) if times else None
         if not plan and (rule.catch_up != "none" or now - start <= LATE_MS):
             # The flow may be back in a moment, when the rest of a release's workers have connected.
             self._wake_at(schedule.name, start + LATE_MS + 1 if rule.catch_up == "none" else None)
@@ -169,10 +175,18 @@ class Scheduler:
         if firing is None or (not firing.is_missed and is_full(state, schedule, is_backfill=firing.is_backfill)):
             self._retry(schedule, now)
             return None
-        return self._command(schedule, firing, plan)
+        return self._command(schedule, firing, plan, self._missed_times(plan, rule, after, firing.scheduled_at))
 
-    def _command(self, schedule: Schedule, firing: Due, plan: str) -> FireSchedule:
+    def _missed_times(self, plan: str, rule: DeclaredSchedule, after: int, before: int) -> tuple[int, ...]:
+        """Return a batch of the scheduled times between two others, if the flow has a `late` hook to report them."""
+        graph = self._view.plan(plan) if plan else None
+        if graph is None or LATE_EVENT not in graph.hooks:
+            return ()
+        return tuple(takewhile(lambda time: time < before, islice(scheduled_times(rule, after), MAX_TIMES_PER_CALL)))
+
+    def _command(self, schedule: Schedule, firing: Due, plan: str, missed_times: tuple[int, ...]) -> FireSchedule:
         options: dict[str, Any] = {"missed": firing.missed, "is_backfill": firing.is_backfill, **self._time.stamp()}
+        options["missed_times"] = missed_times
         args = (schedule.name, firing.scheduled_at, plan)
         if firing.is_missed or not plan:
             return FireSchedule(*args, reason=MISSED if plan else NOT_DEPLOYED, **options)

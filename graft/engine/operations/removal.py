@@ -80,10 +80,11 @@ def sweep(s: State, command: SweepRun, rows: Sequence[tuple[str, bytes, bytes]])
 
 
 def pinned_plans(s: State) -> set[str]:
-    """Return the hashes of the plans that schedules, deployed versions and the releases of apps need."""
+    """Return the hashes of the plans that schedules, deployed versions, releases of apps and late hooks need."""
     deployed = {version.plan for deployment in s.deployments.values() for version in deployment.versions}
     released = {flow.plan for release in s.releases.values() for flow in release.flows}
-    return deployed | released | {schedule.plan for schedule in s.schedules.values()}
+    reported = {report.plan for report in s.late_reports.values() if report.count}
+    return deployed | released | reported | {schedule.plan for schedule in s.schedules.values()}
 
 
 def drop_plans(s: State, command: DropPlans) -> str | None:

@@ -18,8 +18,9 @@ from typing import Final
 
 from attrs import evolve
 
-from graft.engine import suspects
+from graft.engine import deadlines, suspects
 from graft.engine.commands import FireSchedule, PauseSchedule, PutSchedule, RemoveSchedules, SetSchedules, StartRun
+from graft.engine.deadlines import Deadline
 from graft.engine.records import Meta, Run, Schedule, ScheduleFiring, schedule_key
 from graft.engine.replay_rules import DUE_TIME_RULES, INHERITED_PAUSE_RULES, STRICT_RULES
 from graft.engine.scheduler import concurrency
@@ -54,6 +55,7 @@ BY_FILE: Final = "by its flow"  # `paused = true`
 IS_DECLARED: Final = "its flow declares a schedule with that name"
 TOO_MANY: Final = f"there are already {MAX_SCHEDULES:,} schedules, which is the limit"
 UNDECLARED: Final = "because no connected worker declares it"
+MISSED: Final = "missed: no scheduler was running"
 SKIPPED: Final = "the run before it goes on"
 FULL: Final = f"{MAX_WAITING} runs of it wait already"
 
@@ -170,6 +172,11 @@ def held_pause(schedule: Schedule) -> str:
 def _lasting_pause(schedule: Schedule) -> str:
     """Return a schedule's pause, unless a worker or `ResumeFirings` would end it."""
     return "" if schedule.paused == suspects.PAUSED else held_pause(schedule)
+
+
+def is_silenced(schedule: Schedule) -> bool:
+    """Return whether a schedule is paused deliberately, so that the times which it skips are not late."""
+    return bool(_lasting_pause(schedule))
 
 
 def follow_workers(s: State, only_flow: str = "") -> None:
@@ -299,6 +306,9 @@ def fire(s: State, command: FireSchedule, start: Callable[[StartRun, Concurrency
     schedule = s.schedules.get(command.schedule)
     if schedule is None:
         return UNKNOWN_SCHEDULE
+    for time in () if is_silenced(schedule) else command.missed_times:
+        if time > max(schedule.last_time, schedule.missed_until):
+            _set_deadline(s, schedule, time, f"not started: paused {schedule.paused}" if schedule.paused else MISSED)
     if schedule.paused:
         return PAUSED
     if command.scheduled_time <= schedule.last_time:
@@ -312,6 +322,7 @@ def fire(s: State, command: FireSchedule, start: Callable[[StartRun, Concurrency
         reason = _start(s, schedule, command, start) or ""
         if reason == EXISTS:  # a user already started the run for this time
             reason = ""
+    _set_deadline(s, schedule, command.scheduled_time, "" if reason == SKIPPED else reason)
     _edit(s, schedule)
     schedule.last_time = command.scheduled_time
     schedule.former_timings = tuple(entry for entry in schedule.former_timings if entry[1] > schedule.last_time)
@@ -320,6 +331,22 @@ def fire(s: State, command: FireSchedule, start: Callable[[StartRun, Concurrency
     if s.meta.rules >= STRICT_RULES:
         _record_period(s)
     return None
+
+
+def _set_deadline(s: State, schedule: Schedule, time: int, reason: str) -> None:
+    """Have a `late` hook report why a time has started no run. Without a reason, withdraw any such report."""
+    is_known = time <= schedule.missed_until
+    delay = deadlines.delay_of(s, target(s, schedule)[0]) if reason or is_known else 0
+    if not delay:
+        return
+    due = time - s.meta.clock_offset + delay
+    deadline = Deadline(scheduled_run_id(schedule.name, time), schedule=schedule.name, reason=reason)
+    if not reason:
+        deadlines.remove(s, due, deadline)
+    elif not is_known:
+        deadlines.add(s, due, deadline)
+        _edit(s, schedule)
+        schedule.missed_until = time
 
 
 def target(s: State, schedule: Schedule) -> tuple[str, str]:

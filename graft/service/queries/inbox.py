@@ -12,11 +12,13 @@ from attrs import evolve
 
 from graft.agent_step_records import AGENT_LABEL
 from graft.api.runs import BLOCKING_KINDS, END_CURSOR, InboxItem
+from graft.engine.backlog import rows
 from graft.engine.contested_keys import concurrent_tasks
 from graft.engine.driver.state.paths import Paths
 from graft.engine.driver.state.reason_formatting import display_reason
 from graft.engine.driver.state.values import Values
 from graft.engine.driver.state.view import StateView
+from graft.engine.lateness import describe_run
 from graft.engine.operations import item_keys
 from graft.engine.operations.releases import awaits_code
 from graft.engine.records import NONE, NOTICED, Meta, Run, Schedule, Step
@@ -28,6 +30,7 @@ from graft.plan.actions import WaitAction
 from graft.plan.apps import FIX_RELEASE_HINT, is_worker_loss, release_of, start_worker_hint
 from graft.plan.calls import is_function, item_keys_hint, parked_by_exception_hint
 from graft.plan.error_types import MISSING_FILES
+from graft.plan.hooks import LATE_EVENT
 from graft.plan.types import render_type
 from graft.reasons import parse_reason
 from graft.service.queries.deferred_failures import failure_warning
@@ -70,7 +73,7 @@ def urgency(item: InboxItem) -> int:
     """Return 0 for a failure, 1 for another decision, and 2 for a wait that can end without one."""
     if item.kind in BLOCKING_KINDS or item.parks_run:
         return 0
-    return 2 if item.kind in ("no_worker", "unplaceable", "signal") else 1
+    return 2 if item.kind in ("no_worker", "unplaceable", "signal", LATE_EVENT) else 1
 
 
 def most_urgent(items: Iterable[InboxItem], limit: int | None) -> list[InboxItem]:
@@ -137,6 +140,15 @@ def run_notices(paths: Paths, runs: Iterable[Run]) -> Iterator[InboxItem]:
             returns = "any" if notice.kind == POSSIBLE_EFFECT else ""
             item = InboxItem(run.id, run.name, path, notice.kind, notice.text, notice.since, returns=returns)
             yield evolve(item, is_notice=True, problems_digest=digest_problems(run))
+
+
+def late_runs(view: StateView, namespace: str | None) -> Iterator[InboxItem]:
+    """Yield an item for each unfinished run of a namespace that its `late` hook reports, lazily and oldest first."""
+    for row in view.index(rows.LATE_RUNS):
+        run = view.run(rows.run_of(row))
+        if run is not None and belongs_to(namespace, run.id):
+            text = f"{describe_run(run)} after the deadline of its `late` hook"
+            yield InboxItem(run.id, run.name, "", LATE_EVENT, text, run.late_at + view.meta().clock_offset)
 
 
 def paused_firings(view: StateView, schedules: Iterable[Schedule]) -> Iterator[InboxItem]:

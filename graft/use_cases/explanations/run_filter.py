@@ -110,7 +110,7 @@ def waiting_reasons(inbox: Iterable[InboxItem]) -> dict[str, str]:
     """Describe what each run waits for, its pause first. A summary names steps only if the whole run is blocked."""
     by_run: dict[str, list[str]] = {}
     for item in inbox:
-        if item.is_notice:
+        if item.is_notice or item.kind == "late":
             continue
         if not item.path:
             by_run.setdefault(item.run_id, []).insert(0, item.ask)

@@ -13,6 +13,7 @@ import pytest
 from graft.calendars import scheduled_times
 from graft.engine.commands import (
     Command,
+    FireSchedule,
     PauseRun,
     RegisterMember,
     RegisterPlan,
@@ -23,9 +24,8 @@ from graft.engine.commands import (
 from graft.engine.driver.environment import Capacity, MemberEnvironment
 from graft.engine.driver.orchestrator import Orchestrator
 from graft.engine.driver.orders import ProposeCommand, SubmitCommand
-from graft.engine.driver.scheduler import MISSED
 from graft.engine.records import ReleaseFlow, ScheduleFiring
-from graft.engine.registries.schedules import SKIPPED
+from graft.engine.registries.schedules import MISSED, SKIPPED
 from graft.plan import encode, plan_hash
 from graft.plan.apps import VACANCY_MS, slot_kind
 from graft.plan.deployment import encode_schedule
@@ -99,7 +99,7 @@ class Leaders:
         applied, *_ = [half.apply(index, command) for half in self.halves]
         for half in self.halves:
             half.view.stage(half.drain())
-        if self.half.engine.state.meta.next_run > before:
+        if self.half.engine.state.meta.next_run > before and isinstance(command, FireSchedule):
             self.started.append(self.past()[-1].moment)
         self.carry_out(self.half.dispatch([applied]))
 

@@ -18,6 +18,7 @@ from tests.simulators.engine.apps.backlog import draw_backlog
 from tests.simulators.engine.apps.faults import draw_app
 from tests.simulators.engine.apps.streams import draw_streams
 from tests.simulators.engine.bugs import APP_BUGS, BUGS, STREAM_BUGS, find_bug
+from tests.simulators.engine.late_trials import draw_late
 from tests.simulators.engine.regions import draw_regional
 from tests.simulators.engine.runner import TrialResult, run_trial
 from tests.simulators.engine.trial import KINDS, Trial, draw, draw_with_hits, draw_with_placement, loads
@@ -36,13 +37,14 @@ MIN_SEEDS_FOR_COVERAGE = 2_000
 """The number of seeds that must cover every fault kind."""
 
 PLACEMENT_INTERVAL = 4
-"""The default sweep also runs the trials with placement and with hits of one seed in this many."""
+"""The default sweep also runs the trials with placement, hits and a `late` hook of one seed in this many."""
 
 DRAWS = {
     "": draw,
     "--regions": draw_regional,
     "--placement": draw_with_placement,
     "--hits": draw_with_hits,
+    "--late": draw_late,
     "--apps": draw_app,
     "--backlog": draw_backlog,
     "--streams": draw_streams,
@@ -119,6 +121,7 @@ def main(args: list[str]) -> int:
         ("--regions", "region losses and failovers"),
         ("--placement", "affinity rules or prices"),
         ("--hits", "cache hits of queued steps"),
+        ("--late", "a `late` hook"),
         ("--apps", "an app's workers and releases"),
         ("--backlog", "an app whose runs wait on disk"),
         ("--streams", "an app whose workers lose their streams and reclaim their attempts"),
@@ -162,7 +165,7 @@ def run_seeds(seeds: list[int], *, variant: str = "") -> list[tuple[str, TrialRe
     trials = [(variant, seed) for seed in seeds]
     if not variant:
         extra = (seed for seed in seeds if seed % PLACEMENT_INTERVAL == 0)
-        trials += [(flag, seed) for seed in extra for flag in ("--placement", "--hits")]
+        trials += [(flag, seed) for seed in extra for flag in ("--placement", "--hits", "--late")]
     return [(flag, run_trial(DRAWS[flag](seed))) for flag, seed in trials]
 
 

@@ -89,6 +89,7 @@ from graft.reasons import parse_reason
 from graft.statuses import FINAL, ORPHAN_STOPPED, RECLAIMED
 from tests.simulators.engine import invariants
 from tests.simulators.engine.effects import EffectModel
+from tests.simulators.engine.lateness import LateModel
 from tests.simulators.engine.rates import RateModel
 
 Stored = dict[tuple[str, bytes], bytes]
@@ -274,6 +275,7 @@ class EngineHarness:
         self.results = CacheModel()
         self.affinity = AffinityModel()
         self.rates = RateModel()
+        self.lateness = LateModel()
 
     # Driver
 
@@ -307,6 +309,7 @@ class EngineHarness:
         started = [effect.key for effect in applied.effects if isinstance(effect, StartAttempt)]
         self.affinity.observe(self.engine.state, [self.attempts[key] for key in started])
         self.rates.observe(self.engine.state, applied)
+        self.lateness.observe(self.engine.state, self.stored, command, applied)
         if started:
             self._check_limits(started)
             self._check_needs(started)
@@ -344,7 +347,7 @@ class EngineHarness:
                     is_newly_uncertain = status == "uncertain" and reason != ORPHAN_STOPPED
                     needs_operator = is_newly_uncertain or parse_reason(reason).kind == "approval"
                     waits[run.no, "waiting"] += needs_operator and "waiting" in state.plans[run.plan].hooks
-        actual = {key: count for key, count in called.items() if key[1] not in ("waiting", "anomaly")}
+        actual = {key: count for key, count in called.items() if key[1] not in ("waiting", "anomaly", "late")}
         assert actual == expected, f"expected hooks {expected}, got {actual}"
         assert waits <= called, f"expected hooks for the waits {waits}, got {called}"
 
@@ -399,7 +402,9 @@ class EngineHarness:
     def _check_shared_limits(self, started: list[StepKey]) -> None:
         state = self.engine.state
         scheduled = Counter(
-            state.runs[no].schedule for no in {key[0] for key in self.attempts} if state.runs[no].schedule_lock
+            (run.schedule, run.backfill)
+            for run in map(state.runs.__getitem__, {key[0] for key in self.attempts})
+            if run.schedule_lock
         )
         assert not scheduled or max(scheduled.values()) == 1, f"two runs of a schedule at a time: {scheduled}"
         used = Counter[str]()

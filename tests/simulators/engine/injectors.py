@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from graft.engine import Applied
 from graft.engine.commands import (
     RULES,
+    FireSchedule,
     PauseRun,
     PauseSchedule,
     RegisterMember,
@@ -26,7 +27,7 @@ from graft.engine.scheduler.deadlocks import MAX_VISITED, find_deadlock
 from graft.ids import StepKey
 from graft.plan import DeclaredPool, Plan, decode, encode
 from graft.plan.calls import is_function
-from graft.plan.deployment import DeclaredSchedule
+from graft.plan.deployment import DeclaredSchedule, scheduled_run_id
 from graft.plan.migration import as_written
 from graft.plan.placement import anchor_names
 from graft.sim.faults import Fault
@@ -130,6 +131,26 @@ def fire_once(world: EngineWorld, name: str, scheduled_at: int, **more: Any) -> 
         world.scheduled_at = scheduled_at
     else:
         assert world.engine.state.meta.next_run == runs, f"a rejected firing started a run: {refused}"
+
+
+def miss(world: EngineWorld, rng: SplitMix) -> None:
+    """Report scheduled times that have passed without a leader."""
+    state = world.engine.state
+    if not state.schedules:
+        schedule(world, rng)
+    stored = state.schedules[world.trial.plan.name]
+    times = sorted({state.meta.clock - rng.below(1000) for _ in range(3)})
+    if times := [time for time in times if time > stored.last_time and not stored.paused]:
+        command = FireSchedule(stored.name, times[-1], stored.plan, reason="missed", missed_times=tuple(times[:-1]))
+        world.apply(replace(command, **world.stamp()))
+
+
+def backfill(world: EngineWorld, rng: SplitMix) -> None:
+    """Start the run of a recent time, which may have been missed."""
+    plan, time = world.trial.plan, world.engine.state.meta.clock - rng.below(1000)
+    hash = world.apply(RegisterPlan(encode(plan), **world.stamp())).result
+    options = {"schedule": plan.name, "scheduled_time": time, "backfill": 1, "key": key_of(plan.root.concurrency, rng)}
+    world.apply(StartRun(scheduled_run_id(plan.name, time), hash, b"{}", **options, **world.stamp()))
 
 
 def pause_schedule(world: EngineWorld, rng: SplitMix) -> None:
@@ -378,7 +399,7 @@ INJECTORS: Final[dict[str, Callable[[EngineWorld, SplitMix], None]]] = {
     for injector in (
         start, schedule, fire, pause_schedule, cancel_run, cancel_step, pause, go_on, retry, retry_from, resolve,
         answer, remove, sweep, forget_results, retain, configure, limit, die, cut_off, register, offer, drain_member,
-        forget, reload, store, set_clock, upgrade,
+        forget, reload, store, set_clock, upgrade, miss, backfill,
     )
 }  # fmt: skip
 

@@ -22,7 +22,7 @@ from graft.plan.actions import (
     ValueAction,
     WaitAction,
 )
-from graft.plan.hooks import ANOMALY_EVENT, EVENTS
+from graft.plan.hooks import ANOMALY_EVENT, EVENTS, LATE_EVENT
 from graft.plan.joins import JOINS
 from graft.plan.pools import NO_LIMIT, WhenFull
 from graft.sim.rng import SplitMix
@@ -227,7 +227,9 @@ class _PlanGenerator:
 
     def hooks(self) -> tuple[Node, ...]:
         rate = self.rng.choice(RATES)
-        return tuple(self._inner(event) for event in sorted(EVENTS.keys() - {ANOMALY_EVENT}) if self.rng.chance(rate))
+        return tuple(
+            self._inner(event) for event in sorted(EVENTS.keys() - {ANOMALY_EVENT, LATE_EVENT}) if self.rng.chance(rate)
+        )
 
     def _block(self, kind: Any, name: str, depth: int) -> int:
         """Add a block followed by its nested blocks, and return its index."""

@@ -167,7 +167,7 @@ def run_trial(trial: Trial) -> TrialResult:
                 check_replicas(world.log, trial.seed)
     except Exception as error:
         rule, text = _failure_key(error), traceback.format_exc()
-    return TrialResult(trial, rule, text, len(world.log), world.fired)
+    return TrialResult(trial, rule, text, len(world.log), world.fired + world.lateness.seen)
 
 
 def _failure_key(error: Exception) -> str:

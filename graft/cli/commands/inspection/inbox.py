@@ -33,7 +33,7 @@ from graft.use_cases.connections.location import Location
 @click.option("--json", "as_json", is_flag=True, help="Print JSON Lines.")
 @location_options
 def command(stale: bool, as_json: bool, location: Location) -> None:
-    """List approvals, uncertain steps, steps that gave up or have no member or worker, and paused runs, oldest first.
+    """List approvals, uncertain steps, steps that gave up or have no worker, and paused or late runs, oldest first.
 
     Notices, such as that a step may have taken effect, stay after their run has ended, until it is dismissed.
 
@@ -112,6 +112,8 @@ def _remedy_lines(item: InboxItem, location: Location) -> Iterator[list[Span]]:
             yield [(command, ""), ("    with its original payload", "dim")]
         if item.address:
             yield [(f"  curl -d '{{}}' {item.address}", "")]
+    elif item.kind == "late":
+        yield [(f"  graft show {target}{flags}", ""), ("    shows what it is doing", "dim")]
     elif item.kind == "unplaceable":
         yield [(f"  graft cancel {quote(item.run_id)}{flags}", ""), ("    if no suitable member will join", "dim")]
     elif item.kind == UPGRADE_KIND:

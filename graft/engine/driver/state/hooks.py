@@ -5,9 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 from graft.engine.driver.state.paths import Paths
+from graft.engine.driver.state.reason_formatting import display_reason
 from graft.engine.driver.state.values import Lookup, Values
 from graft.engine.records import error_from
 from graft.ids import StepKey
+from graft.namespaces import unqualified
+from graft.plan.hooks import LATE_EVENT, flow_of
 from graft.reasons import parse_reason
 
 
@@ -40,9 +43,29 @@ class HookLookup(Lookup):
         return table
 
 
+class LateLookup(Lookup):
+    """The lookup of a `late` hook. It reports on a whole flow, so it has no params (see `graft.engine.lateness`)."""
+
+    __slots__ = ()
+
+    def __call__(self, name: str) -> Any:
+        if name != "run":
+            return super().__call__(name)
+        late = self._values.params(self._run, 0)[LATE_EVENT]
+        subjects = [unqualified(subject) for subject, _ in late["first"]]
+        lines = [f"{unqualified(subject)}: {display_reason(reason)}" for subject, reason in late["first"]]
+        if unnamed := late["count"] - len(lines):
+            lines.append(f"and {unnamed:,} more")
+        flow = flow_of(unqualified(self._values.run(self._run).name))
+        return {"name": flow, "late": {"count": late["count"], "first": subjects, "message": "\n".join(lines)}}
+
+
 def lookup_of(values: Values, paths: Paths, step: StepKey, key: str = "") -> Lookup:
     """Return the lookup for any step, including a hook. `key` is its idempotency key."""
     caller = values.run(step[0]).caller
     if not caller:
         return values.lookup(*step, key)
-    return HookLookup(values, paths, caller, values.params(step[0], 0), key)
+    payload = values.params(step[0], 0)
+    if LATE_EVENT in payload:
+        return LateLookup(values, step[0], 0, key=key)
+    return HookLookup(values, paths, caller, payload, key)
