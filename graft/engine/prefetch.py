@@ -13,6 +13,7 @@ from graft.engine.commands import (
     AnswerWait,
     AttemptSettled,
     CallPeer,
+    ChooseRelease,
     Command,
     Decided,
     DeployFlow,
@@ -44,6 +45,7 @@ from graft.engine.records import alias_message_key, anomaly_key, id_key
 from graft.engine.registries import aliases, apps, cache, start_tokens, triggers
 from graft.engine.replay_rules import DOUBT_RULES, HOLD_RULES
 from graft.engine.state import State
+from graft.plan.apps import release_key
 from graft.plan.calls import decode_activation
 from graft.statuses import FINAL
 
@@ -153,6 +155,8 @@ def required_loads(s: State, command: Command) -> list[Want]:
                 return _missing_plans(s, [version.plan])
         case RegisterRelease():
             return _missing_plans(s, apps.plans_of(s, command))
+        case ChooseRelease(app=app, release=name) if (chosen := s.releases.get(release_key(app, name))) is not None:
+            return _missing_plans(s, (flow.plan for flow in chosen.flows))
         case TimersDue():
             return _missing_plans(s, (flow.plan for release in apps.successors(s) for flow in release.flows))
         case ForgetResults(results=results):

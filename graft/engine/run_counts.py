@@ -17,10 +17,10 @@ from hashlib import blake2b
 from operator import itemgetter
 from typing import Any, Final
 
-from graft.engine.records import MinuteCounts, Run, RunCounts, Step, run_key
-from graft.engine.replay_rules import COUNT_RULES
+from graft.engine.records import MinuteCounts, ReleaseCounts, Run, RunCounts, Step, run_key
+from graft.engine.replay_rules import COUNT_RULES, RELEASE_COUNT_RULES
 from graft.engine.state import State
-from graft.plan.apps import split_app_base
+from graft.plan.apps import release_key, release_of, split_app_base
 from graft.reasons import parse_reason
 from graft.statuses import BAD, FINAL
 
@@ -108,6 +108,8 @@ def update(s: State) -> None:
             was_unfinished = before is not None and _run_fields(before)[0] not in FINAL
             if has_started or (was_unfinished and record.status in FINAL):
                 _count_in_minute(s, record, has_started=has_started)
+                if record.status in FINAL and s.releases:
+                    _count_in_release(s, record)
 
     for run in changed.values():
         if not run.activity and run.status not in FINAL:
@@ -185,6 +187,20 @@ def _count_in_minute(s: State, run: Run, *, has_started: bool) -> None:
         last.cancelled + (run.status == "cancelled"),
     )
     counts.minutes = (*counts.minutes[:-1], updated)
+
+
+def _count_in_release(s: State, run: Run) -> None:
+    """Count the end of a run for the release that it has ended on. A hook counts as part of its run."""
+    own = release_of(run.name, run.base)
+    if own is None or run.caller or s.meta.rules < RELEASE_COUNT_RULES or (name := release_key(*own)) not in s.releases:
+        return
+    counts = s.release_counts.get(name)
+    if counts is None:
+        counts = ReleaseCounts(name=name)
+        s.add(counts)
+    s.edit(counts)
+    counts.finished += 1
+    counts.failed += run.status in BAD
 
 
 def _edit_counts(s: State, run: Run) -> RunCounts:

@@ -78,6 +78,7 @@ from tests.engine import (
     test_named_queues,
     test_peers,
     test_queue_pauses,
+    test_ramps,
     test_reclaims,
     test_releases,
     test_threads,
@@ -562,6 +563,23 @@ async def named_queues(base: Path) -> None:
     assert test_named_queues.running(shop) == {("send", group()): 1, ("send", group("mail")): 1}
 
 
+async def ramps(base: Path) -> None:
+    """Ramp a candidate, let its runs outwait its workers, make it current, and roll it back."""
+    await trio.lowlevel.checkpoint()
+    shop = test_ramps.ramping(50)
+    test_ramps.start_many(shop, 6)
+    shop.leave("B")
+    for key in list(shop.attempts):
+        shop.settle(key)
+    shop.timers(test_ramps.VACANCY_MS)
+    shop.connect("B")
+    for release in ("B", "A"):
+        assert test_ramps.choose(shop, release) is None
+        test_ramps.start(shop, f"on-{release}", "B")
+    while shop.attempts:
+        shop.settle(next(iter(shop.attempts)))
+
+
 async def queue_pauses(base: Path) -> None:
     """Pause two queues, retry a task in one, shelve parallel steps behind it, and resume the other."""
     await trio.lowlevel.checkpoint()
@@ -705,6 +723,7 @@ TOGETHER: Final = {
     "claims": claims,
     "named_queues": named_queues,
     "queue_pauses": queue_pauses,
+    "ramps": ramps,
     "task_runs": task_runs,
     "peers": peers,
     "releases": releases,

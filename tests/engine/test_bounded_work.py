@@ -275,6 +275,8 @@ def change_members(cluster, runs):
     cluster.attach("B")
     cluster.apply(c.MoveRun(runs["timer"][0]))
     cluster.catch_up()
+    cluster.apply(c.ChooseRelease("shop", "B"))
+    cluster.catch_up()
 
 
 def pause_and_resume_queue(cluster):

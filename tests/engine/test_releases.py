@@ -57,9 +57,9 @@ class Shop(EngineHarness):
     def current(self):
         return self.state.apps["shop"].current
 
-    def connect(self, release, flows=None):
+    def connect(self, release, flows=None, **options):
         flows = (ReleaseFlow(self.plan),) if flows is None else flows
-        refused = self.apply(RegisterRelease("shop", release, flows, **self.stamp())).refused
+        refused = self.apply(RegisterRelease("shop", release, flows, **options, **self.stamp())).refused
         if refused is None:
             self.declared[release] = [decode_schedule(rule).name for flow in flows for rule in flow.schedules]
             self._advertise(self.workers | {release})

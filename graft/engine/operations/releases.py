@@ -4,12 +4,15 @@ A move changes only the run's base, and has its async flows replay. The plan sta
 the hooks and the approvals. An attempt in progress finishes on the release that it started on (`Step.release`).
 Only a task that was started alone also takes the new plan (`graft.engine.operations.task_options`).
 
-Moves are lazy, so a release costs nothing per sleeping run, and one that is withdrawn in time never sees them. A run
+Moves are lazy, so a release costs nothing per sleeping run, and one that is rolled back in time never sees them. A run
 moves to the current release when it needs a worker and its own release has none, or when a user asks for it.
 
 A step that its release cannot continue is parked. Its run then tries each release that has been *offered* since it last
 moved: one that has gained a worker or become current. It tries its own release again if that has gained a flow. This
 ends, because only outside events make offers.
+
+No run moves to a withdrawn release. A candidate takes only its own runs (`Run.candidate`) that another release cannot
+continue, since it may be the only one that can replay them, or read their params.
 """
 
 from __future__ import annotations
@@ -58,6 +61,8 @@ def fallback(s: State, own: AppRelease, queue: str, *, is_function: bool) -> App
     """
     app = s.apps.get(own.app)
     if app is None or not _has_workers(s, current := AppRelease(own.app, app.current)):
+        return own
+    if own.release == app.candidate and app.awaited_since:
         return own
     if is_function or not _has_workers(s, own) or _serves(s, current, queue):
         return current
@@ -142,15 +147,20 @@ def _untried_release(s: State, run: Run) -> Release | None:
     """Return the release with workers that was offered since the run last moved: the current one, or the latest."""
     own = release_of(run.name, run.base)
     assert own is not None, f"{run} is not a run of an app"
-    offers = [
-        release
-        for release in s.releases_of(own.app)
-        if release.has_workers and (release.extended if release.release == own.release else release.offered) > run.moved
-    ]
+    app = s.apps[own.app]
+
+    def is_offered(release: Release) -> bool:
+        if release.release == own.release:
+            return release.extended > run.moved
+        if release.takes_runs:
+            return release.offered > run.moved
+        return release.release == app.candidate == run.candidate
+
+    offers = [release for release in s.releases_of(own.app) if release.has_workers and is_offered(release)]
     if s.scopes[run.no, 0].parking is not None:
         # An earlier release may lack `on_error="park"`, and would fail the run.
-        offers = [offer for offer in offers if offer.release == s.apps[own.app].current]
-    return max(offers, key=lambda offer: (offer.release == s.apps[own.app].current, offer.offered), default=None)
+        offers = [offer for offer in offers if offer.release == app.current]
+    return max(offers, key=lambda offer: (offer.release == app.current, offer.offered), default=None)
 
 
 def handle_refusal(s: State, item: tuple[Step, ErrorRecord]) -> None:

@@ -8,13 +8,11 @@ plans have one node of the same name, which takes any params (`graft.plan.task_r
 from __future__ import annotations
 
 from graft.engine import steps
-from graft.engine.graph import PlanGraph
 from graft.engine.records import NONE, Run, Step
 from graft.engine.scheduler import gates, queue_timeout, rate_grants, shared_pools
 from graft.engine.state import State
-from graft.namespaces import unqualified
 from graft.plan import Node
-from graft.plan.apps import release_key, release_of
+from graft.plan.apps import release_of
 from graft.plan.task_runs import required_by_options
 
 
@@ -27,7 +25,8 @@ def follow_release(s: State, run: Run) -> None:
     step = s.step_in(root, 0)
     if run.status == "running" and (step is None or not _is_unstarted(step)):
         return
-    graph = _plan_in_release(s, run)
+    own = release_of(run.name, run.base)
+    graph = None if own is None else s.plan_of_release(own, run.name)
     if graph is None or not graph.plan.root.is_task:
         return
     new = graph.plan.root
@@ -61,19 +60,6 @@ def _is_unstarted(step: Step) -> bool:
     awaits_check = step.status == "uncertain" and step.is_unchecked and step.child == NONE
     is_waiting = awaits_check or step.status in ("ready", "queued")
     return is_waiting and not (step.attempt or step.lost or step.may_have_effect)
-
-
-def _plan_in_release(s: State, run: Run) -> PlanGraph | None:
-    """Return the plan that a run's release has under the run's name. A move can happen in any command."""
-    own = release_of(run.name, run.base)
-    release = None if own is None else s.releases.get(release_key(*own))
-    name = unqualified(run.name)
-    if release is None or name not in release.flow_names:
-        return None
-    hash = release.flows[release.flow_names.index(name)].plan
-    if hash not in s.plans:
-        s.plans[hash] = s.shelf.plan(hash)
-    return s.plans[hash]
 
 
 def _key(node: Node) -> object:

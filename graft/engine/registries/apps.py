@@ -4,13 +4,17 @@ The flows of the current release are ordinary deployments, so schedules, trigger
 path. A release becomes current when it is first registered, or when the current one has had no worker for
 `VACANCY_MS`. A worker of an earlier release that merely restarts or reconnects therefore takes nothing over.
 
+A release that joins as the *candidate* gets only its share of the new runs (`graft.engine.operations.ramps`). One that
+a user rolls back or abandons is *withdrawn*. Neither becomes current unless a user chooses it.
+
 In development, undoing an edit brings back an unnamed release. That need not wait if the app has no worker at all. The
 displaced release can reclaim its place for the rest of `VACANCY_MS`, so the eventual outcome is the same.
 
 The workers of a release may have imported different modules, so a release is the union of what they have registered.
 Refusing an incomplete worker was rejected: it would stop a web server, and the first to connect could not be judged.
 A schedule fires only while a connected worker declares it, if there is any (`schedules.follow_workers`).
-Triggers have a similar rule (`triggers.is_undeclared`).
+Triggers have a similar rule (`triggers.is_undeclared`). The name of an unnamed release depends on those imports too, so
+its worker first checks whether it has the files of a known one (`graft.apps.releases`).
 
 `graft.engine.operations.releases` moves runs between releases.
 """
@@ -20,7 +24,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from graft.engine.commands import DeployFlow, RegisterRelease, RemoveDeployment
+from graft.engine.commands import ChooseRelease, DeployFlow, RegisterRelease, RemoveDeployment
 from graft.engine.effects import PlansReleased, ReleaseReduced
 from graft.engine.records import App, Deployment, Release, ReleaseFlow
 from graft.engine.registries import deployments, schedules
@@ -38,10 +42,31 @@ MAX_RELEASES: Final = 20
 MAX_PAUSES: Final = 1000
 """The number of paused schedules of removed flows that an app remembers."""
 
+COMPARE_FIRST: Final = "the worker may have the files of a known release"
+
 
 def plans_of(s: State, command: RegisterRelease) -> list[str]:
     """Return the hashes of the plans that a registration reads."""
     return sorted({flow.plan for flow in (*command.flows, *_known_flows(s, command))})
+
+
+def release_to_compare(s: State, command: RegisterRelease) -> Release | None:
+    """Return an unnamed release whose files a new worker has yet to compare with its own, if there is one.
+
+    The engine decides this, so that of two workers that start at once, the second sees the first.
+    """
+    app = s.apps.get(command.app)
+    if app is None or not (command.sources and command.may_take_over):
+        return None
+    for name in ("" if command.is_candidate else app.current, app.candidate, command.release):
+        release = s.releases.get(release_key(app.name, name))
+        if release is None or not release.sources:
+            continue
+        if name == command.release and (name in command.compared or set(release.sources) <= set(command.sources)):
+            return None
+        if name not in command.compared:
+            return release
+    return None
 
 
 def check_registration(s: State, command: RegisterRelease) -> str | None:
@@ -76,13 +101,19 @@ def register(s: State, command: RegisterRelease) -> str | None:
         release.flow_names = tuple(map(unqualified, merged))
         if not is_new and len(merged) > len(known):
             release.extended = fairness.next_number(s)
+    release.sources = tuple({source.flow: source for source in (*release.sources, *command.sources)}.values())
     release.note = command.note
     release.offered = fairness.next_number(s)
 
     warning = None
     if is_new:
-        warning = _make_current(s, app, release)
+        if command.is_candidate and app.current:
+            _set_candidate(s, app, release, 0)
+        else:
+            warning = _make_current(s, app, release)
         _forget_old_releases(s, app)
+    elif not release.takes_runs:
+        return None
     elif app.current == release.release:
         # A flow that this worker lacks is not deployed again, since an operator may have removed it.
         _deploy_flows(s, release, flows)
@@ -95,6 +126,55 @@ def register(s: State, command: RegisterRelease) -> str | None:
     s.edit(app)
     app.is_connecting = not release.has_workers
     return warning
+
+
+def choose(s: State, command: ChooseRelease) -> str | None:
+    """Apply a user's choice of a release, or return the reason for rejecting it."""
+    release = s.releases.get(release_key(command.app, command.release))
+    if release is None:
+        return "no worker of it has connected"
+    app = s.apps[release.app]
+    current = s.releases[release_key(app.name, app.current)]
+    if not release.has_workers and (command.percent != 0 or release.release != app.candidate):
+        return "it has no worker"
+    if command.percent is not None:
+        if release is current:
+            return "it is current, so it gets all runs that no candidate does"
+        _set_candidate(s, app, release, command.percent)
+        return None
+
+    if release.release != app.candidate:
+        if app.candidate:
+            _withdraw(s, s.releases[release_key(app.name, app.candidate)])
+        if release.registered_at < current.registered_at:
+            _withdraw(s, current)
+    _set_candidate(s, app, None, 0)
+    s.edit(release)
+    # The runs that are parked on the withdrawn release now try this one.
+    release.offered = fairness.next_number(s)
+    if release is not current:
+        release.note = command.note
+        _make_current(s, app, release)
+    return None
+
+
+def _withdraw(s: State, release: Release) -> None:
+    s.edit(release)
+    release.is_withdrawn = True
+
+
+def _set_candidate(s: State, app: App, release: Release | None, percent: int) -> None:
+    name = "" if release is None else release.release
+    s.edit(app)
+    if name != app.candidate:
+        app.awaited_since = 0 if release is None or release.has_workers else s.meta.wall
+        s.set_vacancy_timer(app)
+    app.candidate = name
+    app.percent = percent
+    if release is not None:
+        s.edit(release)
+        release.is_unproven = True
+        release.is_withdrawn = False
 
 
 def _known_flows(s: State, command: RegisterRelease) -> tuple[ReleaseFlow, ...]:
@@ -178,6 +258,8 @@ def _make_current(s: State, app: App, release: Release) -> str | None:
     app.current_since = s.meta.clock
     app.vacant_since = 0 if release.has_workers else s.meta.wall
     s.edit(release)
+    release.is_unproven = False
+    release.is_withdrawn = False
     release.offered = fairness.next_number(s)
     rules = _deployed_rules(s, app.name)
     _deploy_flows(s, release, release.flows)
@@ -241,10 +323,13 @@ def _runs(deployment: Deployment, flow: ReleaseFlow, base: str) -> bool:
 
 def _forget_old_releases(s: State, app: App) -> None:
     releases = s.releases_of(app.name)
-    unused = [release for release in releases if not release.has_workers and release.release != app.current]
+    kept = (app.current, app.candidate)
+    unused = [release for release in releases if not release.has_workers and release.release not in kept]
     for release in unused[: max(0, len(releases) - MAX_RELEASES)]:
         s.effects.append(PlansReleased(tuple(flow.plan for flow in release.flows)))
         s.delete(release)
+        if release.name in s.release_counts:
+            s.delete(s.release_counts[release.name])
 
 
 def update_workers(s: State) -> bool:
@@ -269,6 +354,9 @@ def update_workers(s: State) -> bool:
             s.edit(app)
             app.is_connecting = False
             app.vacant_since = 0 if release.has_workers else s.meta.wall
+        elif app.candidate == release.release:
+            s.edit(app)
+            app.awaited_since = 0 if release.has_workers else s.meta.wall
         s.set_vacancy_timer(app)
     schedules.follow_workers(s)
     return has_gained
@@ -283,6 +371,11 @@ def successors(s: State) -> list[Release]:
 def due_successors(s: State) -> list[Release]:
     """Return the successors whose time has come."""
     return [release for release in successors(s) if s.apps[release.app].replaced_at <= s.meta.wall]
+
+
+def due_candidates(s: State) -> list[App]:
+    """Return the apps whose candidate has had no worker for so long that its runs should move."""
+    return [app for _, app in sorted(s.apps.items()) if app.awaited_since and app.awaited_until <= s.meta.wall]
 
 
 def promote(s: State, release: Release) -> None:

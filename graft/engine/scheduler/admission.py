@@ -26,7 +26,6 @@ from graft.engine.scheduler.concurrency_keys import Owner, flow_key, run_owner
 from graft.engine.scheduler.key_limits import limit_of, policy_of
 from graft.engine.state import Section, State
 from graft.plan import Concurrency
-from graft.plan.apps import is_same_app
 from graft.plan.deployment import decode_schedule
 from graft.statuses import DELAY_FORMAT, DELAYED, FINAL, KEY_WAIT
 
@@ -37,9 +36,6 @@ KEY_HELD = "try again when that has ended"  # ends the rejection of a retry that
 
 def add(s: State, id: str, graph: PlanGraph, base: str) -> Run:
     """Create a run without starting it. `id` must be unused."""
-    deployment = s.deployments.get(graph.plan.stored_name)
-    if deployment is not None and is_same_app(deployment.current.base, base):
-        base = deployment.current.base  # The current release of an app owns its new runs.
     run = Run(
         no=s.meta.next_run, id=id, name=graph.plan.stored_name, plan=graph.hash, base=base, started_wall=s.meta.clock
     )

@@ -605,6 +605,7 @@ def app_runs_follow_their_releases(s: State) -> None:
         if releases.awaits_release(s, step) and (own := release_of(run.name, run.base)) is not None:
             for release in s.releases_of(own.app):
                 is_untried = release.has_workers and release.release != own.release and release.offered > run.moved
+                is_untried = is_untried and release.takes_runs
                 if s.scopes[run.no, 0].parking is not None:
                     is_untried = is_untried and release.release == s.apps[own.app].current
                 assert not is_untried, f"{step} is parked, and has not been tried on {release}"
