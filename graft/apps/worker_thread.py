@@ -49,8 +49,9 @@ class Declarations(Protocol):
 
     name: str
     drain_seconds: float
-    _location_arguments: LocationArguments
 
+    @property
+    def _location_arguments(self) -> LocationArguments: ...
     @property
     def flows(self) -> Mapping[str, FlowFunction]: ...
     def _worker_spec(self, loop: Loop, *, is_guarded: bool = False) -> WorkerSpec: ...

@@ -16,8 +16,10 @@ import graft
 from graft.apps import default_store, namesakes, problems, relay
 from graft.client import Client
 from graft.database import create_outbox
+from graft.sdk.apps import search_locations
 from graft.sdk.outbox import table
 from graft.storage.owner_socket import short_path
+from graft.use_cases.connections.location import LocationArguments
 from tests.apps.harness import release_directory
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until_sync
 
@@ -238,6 +240,31 @@ def test_a_worker_reports_creating_a_default_store_and_leaving_runs_in_it(tmp_pa
         release_directory(tmp_path / ".graft")
     assert caplog.text.count("starts with an empty store") == (not is_chosen)
     assert caplog.text.count("leaves 1 unfinished run") == (not is_chosen)
+
+
+def test_a_subdirectory_uses_the_store_that_its_app_has(tmp_path, monkeypatch):
+    monkeypatch.delenv("GRAFT_DATA", raising=False)
+    monkeypatch.delenv("GRAFT_SERVER", raising=False)
+    site = tmp_path.resolve() / "site"
+    (site / "scripts").mkdir(parents=True)
+    app = new_app(None)
+    app._directory = site
+
+    def store_in(directory):
+        monkeypatch.chdir(directory)
+        [searched] = search_locations(LocationArguments())
+        assert searched.data == app.location.data
+        return app.location.data
+
+    assert store_in(site / "scripts") == str(site / "scripts/.graft")
+    (site / ".graft").mkdir()
+    assert store_in(site / "scripts") == str(site / ".graft")
+    assert store_in(site.parent) == str(site.parent / ".graft")
+    with monkeypatch.context() as patch:
+        patch.setenv("GRAFT_DATA", "chosen")
+        assert store_in(site / "scripts") == str(site / "scripts/chosen")
+    (site / "scripts/.graft").mkdir()
+    assert store_in(site / "scripts") == str(site / "scripts/.graft")
 
 
 # Scratch directories
