@@ -48,6 +48,7 @@ class PreparedStart:
         params: The caller's own objects.
         values: The stored forms of those params.
         blobs: The payloads that `values` refers to.
+        token: As in `Start`.
     """
 
     flow: object
@@ -59,6 +60,7 @@ class PreparedStart:
     params: Mapping[str, Any]
     values: dict[str, Any]
     blobs: Blobs
+    token: str = ""
 
 
 @frozen

@@ -27,6 +27,7 @@ from graft.sdk.outbox import table
 from graft.sdk.outbox.writing import outbox_driver
 from graft.sdk.simulations import refuse
 from graft.sdk.start_context import capture_context
+from graft.sdk.step_starts import VOID_STATUSES, series_of_ids, starts_for
 from graft.sdk.waiters import Waiter
 from graft.sim.flow.cooperation.library_calls import LibraryCalls, TaskStart
 from graft.sim.flow.cooperation.outbox import UncommittedStart
@@ -112,6 +113,10 @@ async def submit_simulated(
     """Make a valid start. With a `connection`, it goes through the outbox of the app of `flow`."""
     if connection is None:
         _crash_point(f"starts a run of `{start.plan.name}`")
+        if not (start.run_id or start.alias or start.coalesce) and (step_starts := starts_for(start.plan)):
+            ids = series_of_ids(step_starts, start.plan, {name: start.params[name] for name in start.given})
+            usable = (id for id in ids if (run := simulations[-1].find(id)) is None or run.status not in VOID_STATUSES)
+            start = start._replace(run_id=next(usable))
         outcome = simulations[-1].start(start)
         handle = SimulatedHandle(outcome.run_id, location, None, waiter)
         handle.created = outcome.created

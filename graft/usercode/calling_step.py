@@ -7,7 +7,7 @@ A start behaves differently inside a step, so every caller checks for one. Only 
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from typing import Final, NamedTuple, Protocol
 
@@ -24,6 +24,17 @@ class StepRun(NamedTuple):
     app: str  # the name of its app, or ""
 
 
+class StepStarts(NamedTuple):
+    """The starts of `once` tasks that one attempt has made. See `graft.sdk.step_starts`."""
+
+    # A text that all attempts of the step have in common with each other, and with no other step.
+    step: str
+    # For each task and its arguments, a counter of the starts.
+    counters: dict[str, Iterator[int]]
+    # The ids of batched calls, by their drawn ids, so that repeating the rest of a batch is no further start.
+    batched_ids: dict[str, str]
+
+
 class CallingAttempt(Protocol):
     """The part of a worker's attempt that a forwarder of tasks sets."""
 
@@ -37,6 +48,7 @@ class CallingStep(Protocol):
     test_directory: str
     start_context: StoredContext
     note_run_wait: Callable[[bool], None]
+    starts: StepStarts | None
     is_repeat: bool
     is_finished: bool
     is_abandoned: bool
@@ -47,6 +59,8 @@ class CallingStep(Protocol):
 
 
 current: Final[ContextVar[CallingStep | None]] = ContextVar("graft_step", default=None)
+simulated_starts: Final[ContextVar[StepStarts | None]] = ContextVar("graft_simulated_starts", default=None)
+"""The `starts` of a step in a simulation, which has no `CallingStep`."""
 
 
 def running_step() -> CallingStep | None:

@@ -41,6 +41,18 @@ def caller() -> None:
     double.using(delay="14d").enqueue(Decimal("1.10"))
 
 
+@app.task(effect="once")
+def notify(user: int) -> None: ...
+
+
+@app.task(retry=graft.Retry(2))
+def newsletter(ctx: graft.Context) -> None:
+    for user in range(ctx.attempt + 1):
+        notify.enqueue(user)
+    if ctx.attempt == 1:
+        raise ConnectionError
+
+
 @app.flow
 async def cart() -> list[str]:
     return [await graft.signal("item"), await graft.signal("item")]
@@ -60,6 +72,10 @@ def test_a_background_task_enqueues_another_with_a_delay():
     assert other.result() == Decimal("2.20")
     assert round(other.calls[0].seconds / 86_400) == 14
     assert play(caller, real=True, mock={double: lambda amount: -amount}).other(double).result() == Decimal("-1.10")
+
+
+def test_a_retried_task_finds_its_once_tasks():
+    assert len(play(newsletter, real=True).others) == 3
 
 
 def test_a_start_by_name_or_alias_finds_its_run():

@@ -3,7 +3,7 @@
 import logging
 import sqlite3
 import threading
-from contextlib import closing
+from contextlib import closing, suppress
 
 import msgspec
 import pytest
@@ -60,6 +60,46 @@ def newsletter(ctx: graft.Context, has_ids: bool, fails: bool) -> None:
         send.using(id=f"news-{user}" if has_ids else None).enqueue(user)
     if fails and ctx.attempt == 1:
         raise RuntimeError("interrupted")
+
+
+@app.task(effect="once")
+def mail(user: int) -> int:
+    world.calls.append(user)
+    if user < 0 and world.calls.count(user) == 1:
+        raise ValueError("the address was rejected")
+    return user
+
+
+STARTERS = {
+    "enqueue": lambda users: [mail.enqueue(user) for user in users],
+    "start": lambda users: [graft.start(mail, {"user": user}) for user in users],
+    "batch": lambda users: mail.enqueue_many(map(mail.prepare, users)),
+}
+
+
+@app.task(retry=graft.Retry(2, initial="1ms"))
+def mailing(ctx: graft.Context, starter: str, users: list[int]) -> list[bool | None]:
+    runs = STARTERS[starter](users[:-1] if ctx.attempt == 1 else users)
+    for run in runs:
+        with suppress(graft.RunFailed):
+            run.result(timeout=60)
+    if ctx.attempt == 1:
+        raise RuntimeError("interrupted")
+    return [run.created for run in runs]
+
+
+@app.task(retry=graft.Retry(2, initial="1ms"))
+async def awaited_mail(ctx: graft.Context) -> int:
+    result = await graft.arun(mail, {"user": 1})
+    if ctx.attempt == 1:
+        raise RuntimeError("interrupted")
+    return result
+
+
+@app.flow
+async def two_mailings() -> None:
+    for _ in range(2):
+        await mailing("enqueue", [1, 2])
 
 
 @app.flow
@@ -253,6 +293,23 @@ def test_a_repeated_step_that_starts_runs_without_ids_warns(warnings, has_ids, f
     newsletter.enqueue(has_ids, fails)
     app.advance("1h")
     assert len([warning for warning in warnings() if "without an `id`" in warning]) == count
+
+
+@pytest.mark.parametrize("starter", STARTERS)
+def test_a_repeated_step_finds_its_once_tasks_unless_they_have_failed(warnings, starter):
+    assert mailing.enqueue(starter, [1, 1, -1, 2]).result(timeout=60) == [False, False, True, True]
+    assert sorted(world.calls) == [-1, -1, 1, 1, 2]
+    assert not [warning for warning in warnings() if "without an `id`" in warning]
+
+
+def test_a_repeated_step_gets_the_result_of_its_once_task(warnings):
+    assert (awaited_mail.enqueue().result(timeout=60), world.calls) == (1, [1])
+
+
+def test_other_steps_and_runs_start_their_own_once_tasks(warnings):
+    for _ in range(2):
+        two_mailings.enqueue().result(timeout=60)
+    assert world.calls == [1, 2] * 4
 
 
 def test_an_older_relay_refuses_a_row_with_coalesce_but_reads_others():

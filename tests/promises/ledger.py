@@ -7,7 +7,7 @@ member's messages on the wire.
 from __future__ import annotations
 
 import math
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Mapping
 from itertools import pairwise
 from typing import Any
@@ -96,6 +96,9 @@ class Ledger:
     negative_checks: dict[str, list[float]] = Factory(lambda: defaultdict(list))
     requested_reruns: dict[str, list[float]] = Factory(lambda: defaultdict(list))  # by an operator
     cancellations: dict[str, list[float]] = Factory(lambda: defaultdict(list))
+    recipients: dict[str, list[int]] = Factory(dict)  # by the run of a campaign, like the next two
+    letters: dict[str, dict[str, int]] = Factory(lambda: defaultdict(dict))  # the recipient of each run that has begun
+    last_handles: dict[str, list[str]] = Factory(dict)  # the run ids that its last complete attempt has got
 
     def note(self, text: str) -> None:
         self.history.append(f"{now():8.2f}  {text}")
@@ -148,9 +151,19 @@ class Ledger:
 
     def check_batches(self) -> None:
         """Check that repeating the rest of a batch has left no run that its caller knows nothing about."""
-        for run_id in sorted(self.batched_ids - {start.run_id for start in self.starts}):
+        letters = {run_id for letters in self.letters.values() for run_id in letters}
+        for run_id in sorted(self.batched_ids - {start.run_id for start in self.starts} - letters):
             if self.executions[run_id]:
                 raise Violation("duplicate start", f"{run_id} has run, though no call of its batch has it as a handle")
+
+    def check_letters(self) -> None:
+        """Check that the attempts of a campaign have neither repeated a letter nor merged two."""
+        for campaign, recipients in self.recipients.items():
+            sent = Counter(recipient for run_id, recipient in self.letters[campaign].items() if self.effect_of(run_id))
+            if surplus := sent - Counter(recipients):
+                raise Violation("once repeated", f"{campaign} has sent too many letters to {sorted(surplus)}")
+            if (handles := self.last_handles.get(campaign)) and len(set(handles)) != len(recipients):
+                raise Violation("dropped", f"{campaign} has got the runs {handles} for {recipients}")
 
     def check_repeats(self) -> None:
         """Check that each execution that has a predecessor was allowed."""

@@ -19,7 +19,7 @@ from graft.api import operations
 from graft.api.deployed_flows import deployed_start
 from graft.errors import GraftError
 from graft.service.local import LocalService
-from tests.promises import tasks
+from tests.promises import campaigns, tasks
 from tests.promises.batches import BatchCaller
 from tests.promises.ledger import ENDED, AcknowledgedStart, Ledger, Violation
 from tests.promises.virtual_time import now, run_in_virtual_time
@@ -246,6 +246,22 @@ class History:
             self._add_worker()
 
 
+class CampaignHistory(History):
+    """A history whose runs are tasks that start `once` tasks."""
+
+    def __init__(self, world: World) -> None:
+        offer = world.offer
+        world.offer = evolve(offer, flows=offer.flows * 2)  # enough to sample from
+        super().__init__(world)
+        world.offer = offer
+
+    async def _start(self) -> None:
+        self._count += 1
+        recipients = self._rng.choices(range(3), k=self._rng.randint(1, 4))
+        params = {"recipients": recipients, "seconds": self._rng.choice(TASK_SECONDS[:4])}
+        await self._send_start("campaign", params, {"run_id": f"campaign-{self._count}", "nonce": self._count})
+
+
 async def check_when_calm(world: World) -> None:
     """Wait until no run can progress, and check the promises. Raises Violation."""
     assert world.server is not None, "the server is down"
@@ -268,6 +284,7 @@ async def check_when_calm(world: World) -> None:
     ledger.check_repeats()
     ledger.check_queues()
     ledger.check_batches()
+    ledger.check_letters()
     ledger.check_starts(statuses, results, listed)
 
 
@@ -310,8 +327,14 @@ def check_seed(seed: int, directory: Path) -> Ledger:
             patches.enter_context(batches.connected())
         return History(world, chooses_queues=seed % 3 == 0, batches=batches).run()
 
+    def campaign_scenario(world: World) -> Awaitable[None]:
+        patches.enter_context(campaigns.connected(world))
+        return CampaignHistory(world).run()
+
     try:
         with ExitStack() as patches:
+            if seed % 5 == 4:
+                return check_scenario(seed, directory, campaign_scenario, campaigns.app)
             return check_scenario(seed, directory, scenario)
     except Exception as error:
         error.add_note(f"To replay it: python -m tests.promises --seed {seed}")

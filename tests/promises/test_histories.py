@@ -10,6 +10,7 @@ from tests.promises.seeds import check_seed
 # Each of these finds a fault that Graft has had. A change to the generator needs a new choice.
 CI_SEEDS = {
     0: "repeating the rest of a batch draws new ids (a planted fault)",
+    4: "a retried task starts its `once` tasks again",
     7: "a retry repeats a task whose result cannot be stored",
     22: "a fence discards the result of a thread with a key",
     35: "a stop by the worker discards the result of a thread with a pool",

@@ -122,6 +122,7 @@ def _request_for(batch: Batch, position: int, digests: Mapping[str, str]) -> Sta
         context=batch.context,
         coalesce=name.coalesce or "",
         nonce=0 if name.id is None else nonce_of(batch.calls[position]._drawn_id) | 1,
+        token=start.token,
         default_digests={} if name.is_generated else digests,
         is_id_generated=not name.is_id_chosen,
     )

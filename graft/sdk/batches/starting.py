@@ -6,6 +6,8 @@ import secrets
 from functools import partial
 from typing import Any, Final
 
+from attrs import evolve
+
 from graft.api.starts import new_run_id
 from graft.api.validation import validate_params, validate_run_id
 from graft.errors import UsageError
@@ -14,7 +16,7 @@ from graft.platform.wall_clock import now_ms
 from graft.programs.records import Program
 from graft.sdk.app_tests import active_tests, recorder_at
 from graft.sdk.apps import apps_at, check_has_engine, locate
-from graft.sdk.arguments import check_caller, run_name
+from graft.sdk.arguments import RunName, check_caller, run_name
 from graft.sdk.batches.calls import Calls, at_position
 from graft.sdk.batches.outcomes import Outcomes
 from graft.sdk.batches.sending import Batch, record_batch, send_batch
@@ -27,9 +29,11 @@ from graft.sdk.params import check_no_secrets, prepare_params
 from graft.sdk.recorded_starts import PreparedStart
 from graft.sdk.simulations import is_simulated
 from graft.sdk.start_context import capture_context
+from graft.sdk.step_starts import choose_id, starts_for
 from graft.sdk.waiters import Waiter
 from graft.use_cases.connections.data_directory import LAST
 from graft.use_cases.connections.location import Location, LocationArguments
+from graft.usercode.calling_step import StepStarts
 from graft_dsl.python.prepared_calls import PreparedCall
 from graft_dsl.python.steps import FlowFunction
 
@@ -81,9 +85,24 @@ async def _prepare(waiter: Waiter, flow: FlowFunction, calls: Calls, *, is_for_o
             batch.handles.append(handle)
 
     await waiter.compute(convert_calls)
-    if any(start.name.is_generated for start in batch.starts):
+    if not is_for_outbox and (step_starts := starts_for(program.plan)) is not None:
+        await _choose_step_ids(batch, step_starts)
+    elif any(start.name.is_generated for start in batch.starts):
         warn_if_step_is_repeated(program.plan.name)
     return batch
+
+
+async def _choose_step_ids(batch: Batch, step_starts: StepStarts) -> None:
+    """Give the unnamed calls the ids of `graft.sdk.step_starts`."""
+    ids = step_starts.batched_ids
+    for position, start in enumerate(batch.starts):
+        if start.name.is_generated:
+            drawn_id = start.run_id
+            if drawn_id not in ids:
+                session = batch.handles[position]._session
+                ids[drawn_id] = await choose_id(session, step_starts, batch.program.plan, start.values)
+            run_id = ids[drawn_id]
+            batch.starts[position] = evolve(start, run_id=run_id, name=RunName(id=run_id), token=run_id)
 
 
 def draw_ids(program: Program, calls: Calls) -> Calls:

@@ -36,6 +36,7 @@ from graft.sim.full.sources import Endless
 from graft.sim.full.task_threads import TaskThread
 from graft.sim.full.user_frames import in_step
 from graft.storage.blobs import BlobDirectory
+from graft.usercode.calling_step import simulated_starts
 from graft.usercode.event_loops import uses_asyncio
 from graft.usercode.functions import PythonFunction
 from graft.usercode.skip import Skip
@@ -45,6 +46,7 @@ from graft.worker.failures import StepFailure, StepSkipped
 from graft.worker.kinds.commands import run_command
 from graft.worker.kinds.functions import bind_arguments, make_context, resolve_target, unpack_result
 from graft.worker.python.asyncio_loop import AsyncioCall
+from graft.worker.python.current_step import starts_of
 from graft.worker.python.invocation import WrappedFunction, Wrappers
 from graft.worker.python.loop_calls import AsyncioLoop
 from graft.worker.workspace import Workspace
@@ -123,6 +125,8 @@ async def _run_step(
     call = await environment.start_call(attempt.assignment, member, is_host_alive)
     with environment.enter(call, imported) as view:
         _relocate(attempt, view)
+        # The start time is left out, so that the ids of its starts are the same in the runs that are compared.
+        simulated_starts.set(starts_of(replace(attempt.assignment, run_started_ms=0)))
         if environment.services is not None:
             await environment.services.adopt(call)
         if not isinstance(action, PythonAction):

@@ -66,6 +66,7 @@ from graft.use_cases.simulation.other_flows import OtherRun, compile_other_flow,
 from graft.use_cases.simulation.played_apps import PlayedApp
 from graft.use_cases.simulation.scripted_answers import Answer, Approval, ScriptedAnswers, microseconds
 from graft.use_cases.simulation.service_literals import valid_services
+from graft.usercode.calling_step import simulated_starts
 from graft.usercode.context import Context
 from graft.usercode.event_loops import uses_asyncio
 from graft.usercode.functions import PythonFunction, inspect_function
@@ -78,6 +79,7 @@ from graft.values.hints import is_json
 from graft.worker.assignment import Assignment, Outcome
 from graft.worker.failures import StepFailure
 from graft.worker.kinds.functions import bind_arguments, make_context, unpack_result
+from graft.worker.python.current_step import starts_of
 from graft.worker.python.exceptions import classify_exception
 from graft.worker.python.invocation import WrappedFunction, Wrappers
 from graft.worker.results import encode_result
@@ -322,18 +324,20 @@ class PlayedWorld(CaseWorld):
         # The call is recorded first, so that a test also sees the attempts that were planned to fail.
         if mocked.error:
             return None
-        if is_real and self._app.is_needed and not is_validator(node.name):
-            context = context or run_sync(make_context(attempt, function, bound))
-            value = self._call_in_app(attempt, function, action, bound, context)
-        elif is_real:
-            value = _complete(function.call(bound, context), lambda: uses_asyncio(function, base, action.event_loop))
-        elif callable(mock):
-            args, kwargs = _arguments_for(mock, function, bound, context)
-            value = self._call_mock(mocked.name, mock, args, kwargs, base)
-        elif mock is not msgspec.UNSET and (settings is None or (is_call(node) and not is_json(mock))):
-            value = mock
-        else:
-            return None
+        with simulated_starts.set(starts_of(assignment)):
+            if is_real and self._app.is_needed and not is_validator(node.name):
+                context = context or run_sync(make_context(attempt, function, bound))
+                value = self._call_in_app(attempt, function, action, bound, context)
+            elif is_real:
+                returned = function.call(bound, context)
+                value = _complete(returned, lambda: uses_asyncio(function, base, action.event_loop))
+            elif callable(mock):
+                args, kwargs = _arguments_for(mock, function, bound, context)
+                value = self._call_mock(mocked.name, mock, args, kwargs, base)
+            elif mock is not msgspec.UNSET and (settings is None or (is_call(node) and not is_json(mock))):
+                value = mock
+            else:
+                return None
         value = run_sync(unpack_result(attempt, function, value, resolve_task))
         returns = None if assignment.is_check and (value is False or value is None) else node.returns
         data = encode_result(value, returns, assignment.max_result_bytes)

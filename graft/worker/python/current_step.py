@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from graft.plan.start_context import StoredContext
 from graft.usercode import calling_step as library
-from graft.usercode.calling_step import OWNER_ATTRIBUTE, StepRun
+from graft.usercode.calling_step import OWNER_ATTRIBUTE, StepRun, StepStarts
 from graft.worker.python.step_threads import StepThreads
 
 if TYPE_CHECKING:
@@ -36,6 +36,11 @@ def run_of(assignment: Assignment) -> StepRun:
     return StepRun(assignment.run_id, assignment.run_started_ms, "" if assignment.app is None else assignment.app.app)
 
 
+def starts_of(assignment: Assignment) -> StepStarts:
+    """Return the empty record of an attempt's starts. The start time tells apart the runs that have had one id."""
+    return StepStarts(f"{assignment.run_id} {assignment.run_started_ms} {assignment.idempotency_key}", {}, {})
+
+
 class PythonStep:
     """The execution state of one attempt at a Python step."""
 
@@ -52,6 +57,7 @@ class PythonStep:
         self.test_directory = ""  # the store of its run, under `app.testing()`
         self.start_context: StoredContext = ()  # for the runs that it starts
         self.note_run_wait: Callable[[bool], None] = lambda is_waiting: None  # see `RunningAttempt`
+        self.starts: StepStarts | None = None  # set once its task is called
         self.is_repeat = False  # an earlier attempt at its step may have run
         self.is_debugged = False
         self.is_muted = False  # an async flow is replaying, so its output and log records are discarded

@@ -67,7 +67,7 @@ class KnownRun(NamedTuple):
     plan: Plan
     params: bytes | None
     no: int = 0
-    is_finished: bool = False
+    status: str = "queued"
 
 
 class _Delivery(NamedTuple):
@@ -159,7 +159,7 @@ class LibraryCalls:
         params = msgspec.json.encode(start.params)
         run = self._find_to_join(start) if start.coalesce else self.find(run_id, start.alias)
         created = False
-        if run is None or (start.alias and run.is_finished and not self._has_received(run, start.message)):
+        if run is None or (start.alias and run.status in FINAL and not self._has_received(run, start.message)):
             created = True
             run = KnownRun(run_id, start.alias, plan, params)
             self._depths[run_id] = self._caller_depth + 1
@@ -219,7 +219,7 @@ class LibraryCalls:
 
     def _check_signal(self, run: KnownRun, message: Message) -> FirstSignal:
         check_signal(run.plan, message.name, message.data)
-        if run.is_finished:
+        if run.status in FINAL:
             raise RunConflict(f"run {run.id}: the run has ended")
         self._calls.add_mailbox(run.id, run.plan.name, message.name)
         return FirstSignal(message.id, message.name, encode_payload(message.data), "sent by a task")
@@ -246,7 +246,7 @@ class LibraryCalls:
             return None
         run = member.orchestrator.values.run(found.no)
         plan = member.orchestrator.values.plan(run.no).plan
-        return KnownRun(run.id, run.alias, plan, view.params(run.no, 0), run.no, run.status in FINAL)
+        return KnownRun(run.id, run.alias, plan, view.params(run.no, 0), run.no, run.status)
 
     def _has_received(self, run: KnownRun, message: Message | None) -> bool:
         member = self._newest_member()
@@ -300,7 +300,7 @@ class LibraryCalls:
             self._finish(delivery)
         elif command.follows_alias:
             self._retry(delivery, applied.refused)
-        elif run is not None and run.is_finished:
+        elif run is not None and run.status in FINAL:
             # It has ended since the call. In production, it would have ended without reading the signal.
             self._finish(delivery)
         else:
