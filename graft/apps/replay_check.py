@@ -29,6 +29,7 @@ from graft.plan.actions import PythonAction
 from graft.plan.apps import REPLAY, AppRelease
 from graft.plan.calls import JOURNAL, PREVENTED_EFFECT
 from graft.plan.codec import decode_node
+from graft.plan.defaults import CHANGED
 from graft.plan.spilled import MAX_JSON_BYTES, decode_stored
 from graft.plan.task_runs import APP_MODULE, STAR_ARGS, STAR_KWARGS, takes_all_params
 from graft.service.replay_checks import judge_trials
@@ -39,6 +40,8 @@ from graft.usercode.forwarders import forwarding_check
 from graft.usercode.functions import ArgumentProblem, PythonFunction
 from graft.usercode.importer import TargetProblem
 from graft.usercode.task_params import task_params
+from graft.usercode.typed_arguments import check_changed_fields
+from graft.values.record_codecs import ClassChanged
 from graft.worker.assignment import Assignment, Outcome
 from graft.worker.page_requests import follow_pages
 from graft.worker.settings import WorkerSettings
@@ -105,6 +108,11 @@ class _Checker:
                 return ErrorRecord(REPLAY, problem.message, problem.hint, needed.path)
             if problems := _argument_problems(action, function):
                 return ErrorRecord(REPLAY, problems[0], "\n".join(problems[1:]), needed.path)
+            try:
+                for param in function.params.values():
+                    check_changed_fields(param.annotation, {CHANGED: needed.changed_fields})
+            except ClassChanged as error:
+                return ErrorRecord(REPLAY, error.message, error.hint or "", needed.path)
         return None
 
     async def _replay(self, run_id: str, flow: str, scope: int) -> Outcome:

@@ -8,6 +8,7 @@ that it lacks only if that holds its default. Only the writer knows the default,
 An exact record             Its tag lists the fields under `DEFAULTS`.
 The arguments of a call     Their digest identifies the call, so the marks move to the argument `DEFAULTS_ARGUMENT`.
 A param or message in JSON  A type hint around it lists the *other* fields under `CHANGED`, as `module:Class.field`.
+A DAG's result in JSON      Each record in it has such a hint.
 A call that sends one       `PATHS_ARGUMENT` has the paths of the fields, and `CHANGED_ARGUMENT` the receiver's list.
 The summary of a param      A tab precedes each such key. The leader compares starts without reading a blob.
 ==========================  ============================================================================================
@@ -93,6 +94,14 @@ def with_changed_fields(stored: Any, changed: Collection[str]) -> Any:
     """Put a hint around a JSON form that lists the fields that do not hold a default."""
     # No annotation narrows to `object`, so an earlier version of Graft converts the value as if it had no hint.
     return make_tag(HINT, type="builtins:object", value=stored, **{CHANGED: list(changed)})
+
+
+def changed_fields_in(stored: Any) -> Iterator[str]:
+    """Yield the fields that a reader of a value must not drop, as `module:Class.field`."""
+    for body in tags_in(stored):
+        yield from body.get(CHANGED, ())
+        if body["codec"] in RECORD_CODECS:
+            yield from (f"{body['type']}.{name}" for name in _fields_of(body) if name not in body.get(DEFAULTS, ()))
 
 
 # Plain JSON

@@ -78,8 +78,14 @@ def check_changed_fields(annotation: Any, body: Body, *, may_have_moved: bool = 
         if not isinstance(cls, type):
             namesakes = (record for record in records if record.__qualname__ == qualname)
             cls = next((record for record in namesakes if may_have_moved or record.__module__ == module), object)
-        if not set(records).isdisjoint(cls.__mro__) and name not in (field_annotations(cls) or ()):
+        if not set(records).isdisjoint(cls.__mro__) and not _keeps_field(cls, name):
             raise removed_field(cls, name)
+
+
+def _keeps_field(cls: Any, name: str) -> bool:
+    if is_model(cls) and (cls.__pydantic_root_model__ or cls.model_config.get("extra") == "allow"):
+        return True
+    return name in (field_annotations(cls) or ()) or name in getattr(cls, "__struct_encode_fields__", ())
 
 
 def _satisfies(value: Any, annotation: Any) -> bool:

@@ -107,12 +107,13 @@ def _is_tag(annotation: Any) -> bool:
 
 def changed_fields(value: Any) -> tuple[str, ...]:
     """Return the fields that differ from their default in some record of a value, as `module:Class.field`."""
-    changed = set()
-    for _, record in _records(value):
-        for field in fields_of(record.__class__):
-            if not _holds_default(record, field):
-                changed.add(f"{qualified_name(type(record))}.{field.name}")
-    return tuple(sorted(changed))
+    return tuple(sorted({name for _, record in _records(value) for name in own_changed_fields(record)}))
+
+
+def own_changed_fields(value: Any) -> list[str]:
+    """Return the `changed_fields` of a value without those of its parts."""
+    fields = (field for field in fields_of(value.__class__) if not _holds_default(value, field))
+    return [f"{qualified_name(type(value))}.{field.name}" for field in fields]
 
 
 def has_records(value: Any) -> bool:

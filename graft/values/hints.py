@@ -26,9 +26,11 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 
+from graft.plan.defaults import with_changed_fields
 from graft.plan.python_types import DICTS, field_annotations
 from graft.plan.tags import HINT, make_tag, tag_body
 from graft.values.classes import class_name, class_reference, instance_phrase
+from graft.values.defaults import own_changed_fields
 from graft.values.encoding import Encoder, string_form
 from graft.values.registry import CodecError
 
@@ -91,10 +93,16 @@ def _is_derived_record(cls: type) -> bool:
 
 
 class Hinter:
-    """Adds hints to the parts of a value that are easily lost or are instances of `classes`."""
+    """Adds hints to the parts of a value that are easily lost or are instances of `classes`.
 
-    def __init__(self, classes: Collection[type] = ()) -> None:
-        self._classes, self._encoder = classes, Encoder(None)
+    With `marks_changes`, each record also lists the fields that another release must not drop (`graft.plan.defaults`).
+    One list for the whole value would be smaller, but would not follow an item of a map or a field into another task.
+    """
+
+    def __init__(self, classes: Collection[type] = (), *, marks_changes: bool = False) -> None:
+        self._classes = classes
+        self._marks_changes = marks_changes
+        self._encoder = Encoder(None)
         self._skipped = SCALARS | ALWAYS_EXACT.difference(classes)
         self.failures: dict[int, CodecError] = {}  # by the `id` of a part that no hint can describe
 
@@ -102,6 +110,12 @@ class Hinter:
         """Return `stored`, the JSON form of `value`, with hints. Its lists and tables are changed in place."""
         if type(value) in self._skipped or tag_body(stored):
             return stored
+        hinted = self._add_type(stored, value)
+        if self._marks_changes and (changed := own_changed_fields(value)):
+            return with_changed_fields(hinted, changed)
+        return hinted
+
+    def _add_type(self, stored: Any, value: Any) -> Any:
         if type(value) in self._classes or is_easily_lost(value):
             try:
                 body = self._describe(value)

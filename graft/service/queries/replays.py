@@ -7,23 +7,26 @@ makes the checking process replay from the start.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Set
+from contextlib import suppress
 
 import msgspec
 from attrs import evolve
 
 from graft.api.inspection import NeededFunction, ReplayOutline, TrialInput
-from graft.engine.driver.state.values import Values
+from graft.engine.driver.state.values import Lookup, Values
 from graft.engine.driver.state.view import StateView
 from graft.engine.driver.trials import TrialLookup, current_replay, trial_page, unfinished_flows
 from graft.engine.records import NONE, UNDO, Run, Scope
 from graft.engine.undo import has_effect
-from graft.errors import RunConflict
+from graft.errors import AbsentValue, RunConflict
+from graft.expressions import free_vars
 from graft.namespaces import unqualified
 from graft.plan import Block, Node, Plan
 from graft.plan.actions import PythonAction
 from graft.plan.apps import split_app_base
 from graft.plan.codec import encode_node
+from graft.plan.defaults import changed_fields_in
 from graft.plan.hooks import step_name
 from graft.plan.migration import nodes_of
 from graft.plan.spilled import decode_stored, is_spilled, with_json_forms
@@ -82,6 +85,8 @@ class _NeededFunctions:
         self._run = run
         # The first use of each function, by its action. The items and calls of a run mostly repeat a few.
         self._found: dict[PythonAction, NeededFunction] = {}
+        # The fields that the stored inputs of all uses of each function have set.
+        self._changed: dict[PythonAction, set[str]] = {}
 
     def find(self) -> tuple[NeededFunction, ...]:
         # The list grows during the loop, by the scopes inside each.
@@ -91,7 +96,8 @@ class _NeededFunctions:
         plan = self._values.plan(self._run.no).plan
         for hook in plan.hooks:
             self._add_node(plan, plan.root, hook, step_name(hook.name))
-        return tuple(self._found.values())
+        found = self._found.items()
+        return tuple(evolve(needed, changed_fields=tuple(sorted(self._changed[action]))) for action, needed in found)
 
     def _visit(self, scope: Scope) -> Iterator[Scope]:
         """Add the functions of a scope's own nodes, and yield the scopes inside it."""
@@ -113,12 +119,15 @@ class _NeededFunctions:
             step = steps.get(ordinal)
             plan = self._values.plan_of(scope, ordinal).plan
             path = self._values.paths.path(scope.run, scope.no, ordinal)
+            # An async flow is replayed instead, and the params of a task are checked as a whole.
+            is_dag = not (graph.is_async or graph.block.is_task)
+            lookup = Lookup(self._values, scope.run, scope.no, ordinal) if is_dag else None
             if scope.status != "ended" and (step is None or step.status not in FINAL):
                 # The scope that an ordinary group or sub-flow has opened knows which of its nodes remain.
                 is_open = step is not None and step.child != NONE and step.status != "uncertain" and not node.layers
-                self._add_node(plan, graph.block, node, path, with_inner=not is_open)
+                self._add_node(plan, graph.block, node, path, lookup, with_inner=not is_open)
             elif node.undo is not None and step is not None and (has_effect(step) or step.child != NONE):
-                self._add_node(plan, graph.block, node.undo, path + SUFFIX)
+                self._add_node(plan, graph.block, node.undo, path + SUFFIX, lookup)
 
         for ordinal in steps.keys() if scope.node != NONE else steps.keys() & ordinals:
             if steps[ordinal].child != NONE:
@@ -135,16 +144,40 @@ class _NeededFunctions:
         assert isinstance(node.action, PythonAction)
         return evolve(node, action=evolve(node.action, with_=("dict", ALL_PARAMS_ENTRY, *entries)))
 
-    def _add_node(self, plan: Plan, block: Block, node: Node, path: str, *, with_inner: bool = True) -> None:
-        """Add the function of a node that has yet to finish, with those of its check, its undo and its inner nodes."""
+    def _add_node(
+        self,
+        plan: Plan,
+        block: Block,
+        node: Node,
+        path: str,
+        lookup: Lookup | None = None,
+        passed: Set[str] = frozenset(),
+        *,
+        with_inner: bool = True,
+    ) -> None:
+        """Add the function of a node that has yet to finish, with those of its check, its undo and its inner nodes.
+
+        `lookup` has the node's variables. `passed` are the changed fields in the inputs of the nodes around it.
+        """
         action = node.action
+        changed = passed if lookup is None else {*passed, *_changed_inputs(node, lookup)}
         # The closure of an inline step has no name. A replay rebuilds it.
-        if isinstance(action, PythonAction) and action.role != "inline" and action not in self._found:
-            self._found[action] = NeededFunction(path, encode_node(node), block.directory)
+        if isinstance(action, PythonAction) and action.role != "inline":
+            if action not in self._found:
+                self._found[action] = NeededFunction(path, encode_node(node), block.directory)
+            self._changed.setdefault(action, set()).update(changed)
         if node.check is not None:
-            self._add_node(plan, block, node.check, f"{path} (check)")
+            self._add_node(plan, block, node.check, f"{path} (check)", lookup)
         if node.undo is not None:
-            self._add_node(plan, block, node.undo, path + SUFFIX)
+            self._add_node(plan, block, node.undo, path + SUFFIX, lookup)
         if with_inner and (inner := action.opens()) is not None:
+            inner_lookup = None if plan.blocks[inner].kind == "flow" else lookup
             for child in nodes_of(plan.blocks[inner]):
-                self._add_node(plan, plan.blocks[inner], child, f"{path}/{child.name}")
+                self._add_node(plan, plan.blocks[inner], child, f"{path}/{child.name}", inner_lookup, changed)
+
+
+def _changed_inputs(node: Node, lookup: Lookup) -> Iterator[str]:
+    """Yield the changed fields in those inputs of a node that exist already, and are not in blobs."""
+    for name in {*names_read(node), *(() if node.for_each is None else free_vars(node.for_each.items))}:
+        with suppress(AbsentValue):
+            yield from changed_fields_in(lookup.masked_params() if name == "params" else lookup(name))

@@ -1153,14 +1153,16 @@ class RunCheck(_message.Message):
     def __init__(self, run_id: _Optional[str] = ..., verdict: _Optional[str] = ..., error: _Optional[bytes] = ..., old_branches: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class NeededFunction(_message.Message):
-    __slots__ = ("path", "node", "directory")
+    __slots__ = ("path", "node", "directory", "changed_fields")
     PATH_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     DIRECTORY_FIELD_NUMBER: _ClassVar[int]
+    CHANGED_FIELDS_FIELD_NUMBER: _ClassVar[int]
     path: str
     node: bytes
     directory: str
-    def __init__(self, path: _Optional[str] = ..., node: _Optional[bytes] = ..., directory: _Optional[str] = ...) -> None: ...
+    changed_fields: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, path: _Optional[str] = ..., node: _Optional[bytes] = ..., directory: _Optional[str] = ..., changed_fields: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class ReplayOutline(_message.Message):
     __slots__ = ("flow", "is_finished", "scopes", "functions")

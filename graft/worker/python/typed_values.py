@@ -80,7 +80,8 @@ def _with_hints(
 ) -> Any:
     """Add type hints to the JSON form of `value`, and report what a receiver loses all the same."""
     losses = list(losses)
-    hinter = Hinter({type(loss.value) for _, loss in losses if not (loss.is_untyped or is_lossy(loss.value))})
+    classes = {type(loss.value) for _, loss in losses if not (loss.is_untyped or is_lossy(loss.value))}
+    hinter = Hinter(classes, marks_changes=attempt.assignment.app is not None)
     stored = hinter.add(form, value)
     warnings = []
     for receiver, loss in losses:

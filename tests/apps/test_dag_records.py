@@ -1,0 +1,140 @@
+"""The records that the tasks of a `def` flow pass to each other, when a release changes their class."""
+
+import sys
+from dataclasses import field, make_dataclass
+from typing import Any
+
+import pydantic
+import pytest
+import trio
+
+import graft
+from graft.apps.replay_check import check_app_runs
+from graft.cli.read_session import stored_runs
+from tests.apps.harness import release_directory
+from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until_sync
+
+PLACES = ("whole", "field", "item", "sub_flow", "model")
+Quote = Model = Order = None
+
+
+def make_app(data, release, charged, discount_name):
+    """Return a release whose classes have the field `discount_name`. Only the first has the field `note`."""
+    fields = [("cents", int), (discount_name, int, field(default=0))]
+    fields += [("note", str, field(default=""))] * (release == "v1")
+    module = sys.modules[__name__]
+    module.Quote = make_dataclass("Quote", fields, module=__name__)
+    module.Order = make_dataclass("Order", [("quote", Quote)], module=__name__)
+    module.Model = pydantic.create_model("Model", __module__=__name__, cents=(int, ...), **{discount_name: (int, 0)})
+    app = graft.App("shop", data=data, release=release)
+
+    @graft.task
+    def quote(discount: int) -> Quote:
+        return Quote(100, discount)
+
+    @graft.task
+    def order(discount: int) -> Order:
+        return Order(Quote(100, discount))
+
+    @graft.task
+    def quotes(discount: int) -> list[Quote]:
+        return [Quote(100, discount)]
+
+    @graft.task
+    def model_quote(discount: int) -> Model:
+        return Model(cents=100, **{discount_name: discount})
+
+    @graft.task
+    def charge(ctx: graft.Context, quote: Quote) -> Any:
+        charged[ctx.run_id] = quote.cents - getattr(quote, discount_name)
+        return quote
+
+    @graft.task
+    def charge_model(ctx: graft.Context, quote: Model) -> None:
+        charged[ctx.run_id] = quote.cents - getattr(quote, discount_name)
+
+    def confirmed(step):
+        return graft.signal("confirmed").after(step)
+
+    @graft.flow
+    def pay(quote: Quote):
+        charge(quote)
+
+    @app.flow
+    def whole(discount: int):
+        price = quote(discount)
+        return charge(price).after(confirmed(price))
+
+    @app.flow(name="field")
+    def one_field(discount: int):
+        placed = order(discount)
+        charge(placed.quote).after(confirmed(placed))
+
+    @app.flow
+    def item(discount: int):
+        prices = quotes(discount)
+        charge.map(prices).after(confirmed(prices))
+
+    @app.flow
+    def sub_flow(discount: int):
+        price = quote(discount)
+        pay(price).after(confirmed(price))
+
+    @app.flow
+    def model(discount: int):
+        price = model_quote(discount)
+        charge_model(price).after(confirmed(price))
+
+    return app
+
+
+def problems(app, data):
+    async def main():
+        with stored_runs(str(data), DEFAULT_TIMEOUT_SECONDS) as reader:
+            return await check_app_runs(app._worker_spec(None, is_guarded=True), reader, "default")
+
+    return {check.run_id: check.error.title for check in trio.run(main) if check.error}
+
+
+def events(data, run):
+    async def main():
+        with stored_runs(str(data), DEFAULT_TIMEOUT_SECONDS) as reader:
+            return list(await reader.events(run.id))
+
+    return trio.run(main)
+
+
+@pytest.mark.slow
+def test_a_renamed_field_parks_the_runs_that_have_set_it(tmp_path):
+    data = tmp_path / "data"
+    charged = {}
+    try:
+        with make_app(data, "v1", charged, "discount") as app:
+            runs = [
+                graft.start(app.flows[place], {"discount": discount}, id=f"{place}-{discount}")
+                for place in PLACES
+                for discount in (0, 30)
+            ]
+            for run in runs:
+                until_sync(lambda run=run: run.status() == "waiting")
+        affected = [run for run in runs if run.id.endswith("-30")]
+
+        renamed = make_app(data, "v2", charged, "rebate")
+        found = problems(renamed, data)
+        assert found.keys() == {run.id for run in affected}
+        assert all("no longer has the field `discount`" in title for title in found.values())
+        with renamed:
+            for run in runs:
+                run.signal("confirmed")
+            for run in affected:
+                until_sync(lambda run=run: run.id in charged or "`discount`" in repr(events(data, run)))
+            until_sync(lambda: len(charged) >= len(PLACES))
+        assert charged == {f"{place}-0": 100 for place in PLACES}
+
+        with make_app(data, "v3", charged, "discount"):
+            for run in affected:
+                graft.get_run(run.id).result(timeout=DEFAULT_TIMEOUT_SECONDS)
+            assert graft.get_run("whole-30").result() == {"cents": 100, "discount": 30}
+        assert [charged[run.id] for run in affected] == [70] * len(PLACES)
+    finally:
+        release_directory(data)
