@@ -273,7 +273,11 @@ def space_thresholds() -> str:
 OPTION_GROUPS = (
     ("location", "run", LOCATION_FLAGS),
     ("output", "run", ("--json", "--logs", "-q", "-v")),
-    ("filter", "cancel", ("--queue", "--tenant", "--error-type", "--where", "--search", "--since", "--until")),
+    (
+        "filter",
+        "cancel",
+        ("--queue", "--tenant", "--error-type", "--ran-on", "--where", "--search", "--since", "--until"),
+    ),
     ("selection", "cancel", ("--flow", "--waiting", "--hooks", "--yes")),
     ("read", "inbox", ("--stale", "--json")),
 )

@@ -47,6 +47,18 @@ class Retry:
 
 
 @frozen
+class Redo:
+    """A request to rewind an app's run to before its first step on a release. See `Client.redo`."""
+
+    run_id: str
+    release: str
+    repeat: Sequence[str] = ()
+    reason: str = ""
+    force: bool = field(default=False, kw_only=True)
+    generation: int = field(default=0, kw_only=True)  # as in `Retry`
+
+
+@frozen
 class Upgrade:
     """A request to migrate a run to a new version of its flow. See `Client.upgrade`."""
 
@@ -166,9 +178,11 @@ class Dismiss:
     problems_digest: str = field(default="", kw_only=True)
 
 
+Repair = Resume | Retry | Redo | Upgrade
 Operation = (
     Resume
     | Retry
+    | Redo
     | Upgrade
     | Resolve
     | Approve
@@ -185,7 +199,7 @@ _NAMES: Final = {record: re.sub(r"\B(?=[A-Z])", "_", record.__name__).lower() fo
 OPERATIONS: Final[dict[str, type[Operation]]] = {name: record for record, name in _NAMES.items()}
 
 
-REOPENING: Final = frozenset({"retry", "upgrade"})
+REOPENING: Final = frozenset({"retry", "redo", "upgrade"})
 CONTINUING: Final = REOPENING | {"resume", "unpause", "choose_keys", "cancel"}
 """Operations by which a remote client moves an interrupted run to the server's environment."""
 

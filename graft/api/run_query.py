@@ -28,6 +28,16 @@ def comparison(name: str, operator: str, value: str | list[str]) -> Any:
     return ("compare", ("var", name), ((operator, constant),))
 
 
+def combine_filters(one: Any, other: Any) -> Any:
+    """Return the conjunction of two filters. None matches everything."""
+    return one if other is None else other if one is None else ("and", one, other)
+
+
+def ran_on_filter(release: str | None) -> Any:
+    """Return the expression that selects the runs with a step on a release, or None if none is given."""
+    return None if release is None else ("compare", ("const", release), (("in", ("var", "ran_on")),))
+
+
 IS_ACTIVE: Final = ("var", "active")
 IS_PARKED: Final = ("var", "parked")
 IS_SUSPECT: Final = ("var", "suspect")
@@ -97,6 +107,7 @@ class CandidateRun:
     summary: RunSummary
     _read: Callable[[], RunDetails]
     read_causes: Callable[[], str]
+    read_releases: Callable[[], list[str]]
     now: int
     is_failing: bool = False
     is_active: bool = False
@@ -126,6 +137,7 @@ FIELDS: Final[dict[str, tuple[Any, str, Callable[[CandidateRun], Any]]]] = {
     "schedule": ("string", "the schedule that started it, or ''", lambda run: run.summary.schedule),
     "app": ("string", "the app whose workers run it, or ''", lambda run: run.summary.app),
     "release": ("string", "the release of its app that it belongs to now, or ''", lambda run: run.summary.release),
+    "ran_on": (("list", "string"), "the releases that called or ran its steps", lambda run: run.read_releases()),
     "queue": ("string", "the queue of an enqueued task, or '' for a flow", lambda run: run.details.queue),
     "tenant": ("string", "the tenant that it was started for, or ''", lambda run: run.summary.tenant),
     "generation": ("int", "1, 2, …", lambda run: run.summary.generation),

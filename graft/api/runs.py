@@ -100,6 +100,7 @@ class CallView:
         after: The paths of the calls that its branch last waited for.
         arguments: An abbreviation of its arguments.
         is_cleanup: True if the flow made it while unwinding from the failure or the cancellation that ended the flow.
+        release: In an app, the release that made it.
     """
 
     template: int
@@ -108,6 +109,7 @@ class CallView:
     after: tuple[str, ...] = ()
     arguments: str = ""
     is_cleanup: bool = False
+    release: str = ""
 
 
 @frozen
@@ -138,6 +140,7 @@ class StepView:
         parks_run: True if it is parked because the code cannot continue it (see `RunSummary.is_parked`).
         is_unresolved: True if it is `once`, and has finished without a result although it may have taken effect.
         is_confirmed: True if such a step is now known to have taken effect, so that a retry uses its result.
+        release: In an app, the release that executed its latest attempt.
     """
 
     path: str
@@ -165,6 +168,7 @@ class StepView:
     parks_run: bool = False
     is_unresolved: bool = False
     is_confirmed: bool = False
+    release: str = ""
 
     @property
     def needs_resolution(self) -> bool:

@@ -12,6 +12,7 @@ from attrs import evolve
 
 from graft.api import exit_codes
 from graft.api.protocol import RunReader, Service
+from graft.api.run_query import combine_filters
 from graft.api.runs import RunSummary
 from graft.api.timestamps import iso
 from graft.cli.options.run_filters import Selector
@@ -37,7 +38,7 @@ from graft.use_cases.bulk.runner import (
 from graft.use_cases.bulk.unknown_filters import describe_unknown_filters
 from graft.use_cases.connections.interrupts import Interrupts
 from graft.use_cases.connections.location import Location
-from graft.use_cases.explanations.run_filter import blocked_runs_filter, combine_filters, waiting_reasons
+from graft.use_cases.explanations.run_filter import blocked_runs_filter, waiting_reasons
 from graft.use_cases.run_environment.checks import changed_variables, describe_environment
 
 
@@ -113,7 +114,7 @@ async def _check(reader: RunReader, selection: RunSelection) -> list[RunResult]:
 
 def _time_limit(selection: RunSelection) -> str:
     """Return the option that spares later runs. It comes from the runs, because the cluster has its own clock."""
-    if selection.ended_before:
+    if not selection.has_unfinished:
         return f"--ended-before {iso(selection.ended_before)}"
     return f"--until {iso(max(run.started_at for run in selection.runs.values()) + 1)}"
 

@@ -12,7 +12,7 @@ from typing import Any
 import attrs
 import msgspec
 
-from graft.api.operations import Cancel, Operation, Pause, Resume, Retry, Unpause, Upgrade, operation_name
+from graft.api.operations import Cancel, Operation, Pause, Redo, Resume, Retry, Unpause, Upgrade, operation_name
 from graft.api.runs import RunSummary
 from graft.api.wire import unpack
 from graft.client.calls import ClientCalls
@@ -47,7 +47,7 @@ def _has_taken_effect(operation: Operation, run: RunSummary, previous_generation
             return run.paused == MANUAL
         case Unpause() | Resume():
             return not run.paused
-        case Retry() | Upgrade():
+        case Retry() | Redo() | Upgrade():
             return run.generation > previous_generation
         case _:  # either it has an idempotency key, or a rejection is accurate
             return False
@@ -58,7 +58,7 @@ async def submit(calls: ClientCalls, operation: Operation, environment: bytes | 
     request, run_request = _encode(operation), pb.GetRequest(run_id=operation.run_id)
     request.environment = calls.environment if environment is None else environment
     generation, was_sent = 0, False
-    if isinstance(operation, Retry | Upgrade):
+    if isinstance(operation, Retry | Redo | Upgrade):
         generation = (await calls("Workflows", "Summary", run_request)).generation
 
     async def is_done(channel: Channel) -> bool:

@@ -184,7 +184,7 @@ def required_loads(s: State, command: Command) -> list[Want]:
             loads += [Want("record", run) for run, _ in runs]
         case SweepRun(run=run, limit=limit) if run in s.removed:
             loads.append(Want("rows", (run, limit)))
-        case RetryRun(run=run) if run not in s.runs or s.runs[run].status in FINAL:
+        case RetryRun(run=run) if command.release or run not in s.runs or s.runs[run].status in FINAL:
             loads.append(Want("run", run))  # even if it is in memory, its finished steps may be evicted
         case UpgradeRun(run=run, plan=plan):
             return [*_missing_plans(s, [plan]), Want("run", run)]

@@ -397,6 +397,8 @@ class LocalService(StateReader):
             case operations.Resume(run_id):
                 self._check_flow_directory(run_id)
                 await runs.resume(run_id, by=user)
+            case operations.Redo():
+                await runs.redo(operation, by=user, roles=roles)
             case operations.Retry(run_id, path, reason, force):
                 self._check_flow_directory(run_id)
                 await runs.retry(

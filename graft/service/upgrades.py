@@ -208,6 +208,7 @@ async def check_replay(host: Host, run: Run, plan: Plan, command: UpgradeRun) ->
     raise RunConflict(
         f"run {run.id} was not upgraded: {error.node or 'flow'}: {error.title}",
         hint="\n".join(filter(None, (error.detail, advice if error.type == "replay" else ""))) or None,
+        code=ErrorCode.CANNOT_REPLAY if error.type == "replay" else "",
     )
 
 

@@ -83,7 +83,7 @@ def test_the_runs_of_a_withdrawn_release_are_recovered_by_their_ids(new_release,
         until_sync(lambda: stranded.id in output_of(capsys, "inbox", "--data", shared_data))
         inbox = output_of(capsys, "inbox", "--data", shared_data)
         assert f"on release {withdrawn.release}, it called screen()" in inbox
-        assert "restore them for this run, or use `graft cancel`" in inbox
+        assert "use `graft retry --redo`, or `graft cancel`" in inbox
         shown = output_of(capsys, "show", stranded.id, "--data", shared_data)
         assert "parked by its release: the flow does not match" in shown
         assert "gave up" not in shown

@@ -30,6 +30,8 @@ SITUATIONS = {
     "fire_customer",
     "remove_customer",
     "trigger_customer",
+    "redone_finished",
+    "redone_unfinished",
 }
 
 

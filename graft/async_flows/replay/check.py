@@ -37,8 +37,7 @@ from graft.statuses import CANCELLED_BY_FLOW
 
 _OTHER_RELEASE: Final = (
     "if the flow was edited after release {release}, put that change under `graft.patched`. If {release} was withdrawn "
-    "and made the call without `graft.patched`, no patch can select its runs: restore the call for their ids "
-    "(`graft check --live` lists them, and `graft.info().run_id` has the run's), or cancel them. "
+    "and made the call without `graft.patched`, use `graft retry --flow FLOW --ran-on {release} --redo`. "
     "If a task was only renamed, declare its old name with `@task(name=…)`"
 )
 

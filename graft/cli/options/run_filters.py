@@ -9,7 +9,7 @@ from typing import Any
 import click
 from attrs import asdict, fields_dict, frozen
 
-from graft.api.run_query import RunQuery, comparison
+from graft.api.run_query import RunQuery, combine_filters, comparison, ran_on_filter
 from graft.cli.options.location import add_options
 from graft.cli.options.runs import Utf8String
 from graft.cli.options.times import parse_when
@@ -17,7 +17,6 @@ from graft.cli.render.terminal import warn
 from graft.errors import UsageError
 from graft.platform.wall_clock import now_ms
 from graft.use_cases.explanations.run_filter import (
-    combine_filters,
     ended_before_filter,
     parse_filter,
     queue_and_error_filter,
@@ -36,6 +35,7 @@ class Filters:
     queue: tuple[str, ...] = ()
     tenant: tuple[str, ...] = ()
     error_type: tuple[str, ...] = ()
+    ran_on: str | None = None
     where: str | None = None
     search: str | None = None
     since: str | None = None
@@ -61,6 +61,7 @@ class Filters:
             queue_and_error_filter(self.queue, self.error_type),
             comparison("tenant", "in", list(self.tenant)) if self.tenant else None,
             None if self.where is None else parse_filter(self.where),
+            ran_on_filter(self.ran_on),  # This comes last, because it reads the run's steps.
         ):
             expression = combine_filters(expression, condition)
         return RunQuery(name=name, hooks=hooks, where=expression, search=self.search or "", live=live)
@@ -124,6 +125,7 @@ _FILTER_OPTIONS = (
         metavar="TYPE",
         help="Only runs that failed with TYPE, such as python.KeyError. Repeatable.",
     ),
+    _single_filter("--ran-on", metavar="RELEASE", help="Only runs with a step that RELEASE has called or executed."),
     _single_filter(
         "--where",
         metavar="EXPR",

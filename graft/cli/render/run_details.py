@@ -13,7 +13,7 @@ import attrs
 
 from graft import formatting
 from graft.api.bundles import split_base
-from graft.api.json_records import OMITTED, TIMESTAMPS
+from graft.api.json_records import OMITTED, TIMESTAMPS, walk_steps
 from graft.cli.render import styles
 from graft.cli.render.board import Board, Line, Row, label_of, render_row
 from graft.cli.render.plans import format_params
@@ -141,6 +141,7 @@ def head_lines(view: RunView, *, unicode: bool) -> Iterator[list[Span]]:
         yield [(f"  {display_reason(view.reason)}", "yellow")]
     for warning in view.warnings:
         yield [(f"  warning: {warning}", "yellow")]
+    yield from _release_lines(view)
     for stay in view.stays:
         yield [(f"  {stay}", "dim")]
     for name, text in format_params(view.plan, view.params):
@@ -150,6 +151,17 @@ def head_lines(view: RunView, *, unicode: bool) -> Iterator[list[Span]]:
     if view.paused == STORE_FULL and view.waiting:
         yield [(f"  waiting for {display_reason(view.waiting)}", "yellow")]
     yield from app_advice_lines(view)
+
+
+def _release_lines(view: RunView) -> Iterator[list[Span]]:
+    """Name the steps that each release has called or executed, unless the run has only known its present one."""
+    paths: dict[str, dict[str, None]] = {}
+    for step in walk_steps(view.steps):
+        for release in filter(None, (step.call and step.call.release, step.release)):
+            paths.setdefault(release, {})[step.path] = None
+    if paths.keys() - {view.release}:
+        for release, names in paths.items():
+            yield [(f"  on release {release}: {formatting.join_names(list(names))}", "dim")]
 
 
 def build_board(view: RunView, updates: Sequence[StepProgress] = ()) -> Board:

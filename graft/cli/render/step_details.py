@@ -103,9 +103,12 @@ def _head(view: RunView, step: StepView, *, unicode: bool) -> Iterator[list[Span
         spans.append((f" in {formatting.duration(took_ms)}", ""))
     if where := styles.member_suffix(step.member):
         spans.append((f" {where}", ""))
+    if step.release:
+        spans.append((f", release {step.release}", ""))
     yield [*spans, (f"  {KIND_NAMES.get(step.kind, step.kind)}", "dim")]
     if step.call is not None and step.call.line:
-        yield [(f"  called at {step.call.line}", "dim")]
+        caller = f" by release {step.call.release}" if step.call.release not in ("", step.release) else ""
+        yield [(f"  called at {step.call.line}{caller}", "dim")]
     if step.other_run and not step.awaits_run:
         yield [(f"  {PEER}{step.other_run}", "")]
     if step.reason:

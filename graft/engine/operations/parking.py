@@ -222,10 +222,12 @@ def _rewind(s: State, scope: Scope, cut: Parking, note: str, waits: list[Wait], 
 
     Those of `waits` that are removed give their messages back.
     """
-    _start_generation(s, scope, note)
+    start_generation(s, scope, note)
+    for step in _live_calls(s, scope):
+        steps.end(s, step, "cancelled", note)
+        scope.open -= 1
     journal = s.journal_of(scope)
-    current = (s.step_in(scope, ordinal) for ordinal in sorted(journal.calls.keys() - set(scope.abandoned)))
-    made = {step.ordinal: step for step in current if step is not None}
+    made = current_calls(s, scope)
     cause = Cause(cut.position, set() if named is None else {_outermost(s, named).ordinal}, parking=cut)
     everything = reopen.RerunSet({}, s.steps_of_run(scope.run))
     reserved_keys = Counter[str]()
@@ -234,17 +236,23 @@ def _rewind(s: State, scope: Scope, cut: Parking, note: str, waits: list[Wait], 
         return step is not named and not step.is_undone and reopen.can_reopen_call(s, step, everything, reserved_keys)
 
     plan = rewind(journal, made, cause, can_reopen, s.meta.clock, s.meta.rules)
-    rerun = _rerun_set(s, scope, plan.removed | plan.reopened, named)
+    rerun = rerun_set(s, scope, plan.removed | plan.reopened, [] if named is None else [(named.scope, named.ordinal)])
     for ordinal in scope.abandoned:
         calls.set_kept(s, scope, ordinal, is_kept=False)
     reopen.apply_rewind(s, scope, made, cause, plan, rerun)
-    _continue_calls(s, scope, [made[ordinal] for ordinal in sorted(plan.reopened)], rerun)
+    continue_calls(s, scope, [made[ordinal] for ordinal in sorted(plan.reopened)], rerun)
     redeliver(s, s.run_of(scope), waits, len(waits))
-    _queue_function(s, scope, note)
+    queue_function(s, scope, note)
 
 
-def _start_generation(s: State, scope: Scope, note: str) -> None:
-    """Stop the remaining timers and waits, and start a generation, so that repeated steps get new fencing tokens."""
+def current_calls(s: State, scope: Scope) -> dict[int, Step]:
+    """Return the steps of a flow's calls by ordinal, except those that are abandoned."""
+    ordinals = sorted(s.journal_of(scope).calls.keys() - set(scope.abandoned))
+    return {ordinal: step for ordinal in ordinals if (step := s.step_in(scope, ordinal)) is not None}
+
+
+def start_generation(s: State, scope: Scope, note: str) -> None:
+    """Start a generation of an unfinished run, so that repeated steps get new fencing tokens."""
     run = s.run_of(scope)
     s.edit(run)
     run.generation += 1
@@ -254,21 +262,17 @@ def _start_generation(s: State, scope: Scope, note: str) -> None:
     answers.drop_early(s, run, lambda answer: answers.addressee(answer) is not None)
     s.edit(scope)
     scope.parking = None
-    for step in _live_calls(s, scope):
-        steps.end(s, step, "cancelled", note)
-        scope.open -= 1
 
 
-def _rerun_set(s: State, scope: Scope, ordinals: set[int], named: Step | None) -> reopen.RerunSet:
+def rerun_set(s: State, scope: Scope, ordinals: set[int], named: list[tuple[int, int]]) -> reopen.RerunSet:
     """Delete the undos that have run inside some calls, and return the steps that have to run again there."""
     inside = calls.steps_within(s, scope, ordinals)
     inner_scopes = [s.scopes[scope.run, step.child] for step in inside if step.child != NONE]
     undone = undo.delete_undo_scopes(s, inner_scopes, inside)
-    from_step = None if named is None else (named.scope, named.ordinal)
-    return reopen.select_steps(s, s.run_of(scope), undone, [from_step])
+    return reopen.select_steps(s, s.run_of(scope), undone, named)
 
 
-def _continue_calls(s: State, scope: Scope, reopened: Iterable[Step], rerun: reopen.RerunSet) -> None:
+def continue_calls(s: State, scope: Scope, reopened: Iterable[Step], rerun: reopen.RerunSet) -> None:
     """Reopen sub-flows, and start sleeps again so that they end when they would have."""
     for step in reopened:
         call = s.journal_of(scope).calls[step.ordinal].call
@@ -281,7 +285,8 @@ def _continue_calls(s: State, scope: Scope, reopened: Iterable[Step], rerun: reo
         sleep.started_wall = step.started_wall
 
 
-def _queue_function(s: State, scope: Scope, note: str) -> None:
+def queue_function(s: State, scope: Scope, note: str) -> None:
+    """Reopen the signals that removed calls have closed, and continue the function of a rewound flow."""
     run = s.run_of(scope)
 
     def is_reopened(closed: ClosedSignal) -> bool:

@@ -32,14 +32,15 @@ def list_waits(s: State, run: Run) -> list[Wait]:
     if s.meta.rules < REWIND_RULES:
         waits = [] if root.history is None else calls.answered_waits(s, root)
     else:
-        waits = sorted(_waits_in(s, root, _current_steps(s, run), is_async=False), key=lambda step: step.ended_wall)
+        waits = sorted(_waits_in(s, root, current_steps(s, run), is_async=False), key=lambda step: step.ended_wall)
     return [
         Wait(step, calls.receipt_of(s, step, 0).answer if step.answer and calls.signal_of(s, step) else None)
         for step in waits
     ]
 
 
-def _current_steps(s: State, run: Run) -> dict[int, list[Step]]:
+def current_steps(s: State, run: Run) -> dict[int, list[Step]]:
+    """Return the steps of a run's current generation by scope, without those that start a compensation."""
     by_scope = defaultdict[int, list[Step]](list)
     for step in s.steps_of_run(run.no):
         if not step.earlier and step.ordinal != UNDO:
@@ -82,7 +83,7 @@ def has_ended_by_bug(s: State, run: Run) -> bool:
 
 def _list_exceptions(s: State, run: Run) -> list[Cause]:
     """Return the cause of each exception by which a flow or a sub-flow, and not a step, has ended a run."""
-    return list(_exceptions_in(s, s.scopes[run.no, 0], _current_steps(s, run)))
+    return list(_exceptions_in(s, s.scopes[run.no, 0], current_steps(s, run)))
 
 
 def _exceptions_in(s: State, scope: Scope, by_scope: dict[int, list[Step]]) -> Iterator[Cause]:

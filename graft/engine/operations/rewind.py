@@ -1,4 +1,4 @@
-"""The rewind of an async flow's journal, for the retry of a finished run and for a run that an exception has parked.
+"""The rewind of an async flow's journal, for a retry, a redo, and a run that an exception has parked.
 
 The journal is *cut* before the first event that has to turn out differently: the one that led to the failure, the
 cancellation of the flow, or the one that ended or cancelled a *void* call. A call is void if the user has named it, or
@@ -76,6 +76,8 @@ class Cause(NamedTuple):
     parking: Parking | None = None
     # True if the user has named the function, or a step before it.
     is_from_start: bool = False
+    # Set in a redo (`graft.engine.operations.redo`): see `first_response`. That event stands, and nothing is kept.
+    redone_at: int | None = None
 
 
 class Rewind(NamedTuple):
@@ -120,11 +122,14 @@ def rewind(
 
     failed_at = _start_of_failure(journal, steps, cause)
     ending = ending_position(journal, failed_at)
-    later_results = _later_results(journal, steps, ending, void)
+    later_results = _later_results(journal, steps, ending, void) if cause.redone_at is None else set[int]()
     # A void call may have succeeded although it was cancelled, as a `once` step or a sub-flow can. The cut must precede
     # the event that led to that cancellation, or the replay would cancel the call again before it could run.
     positions = {entry.number for entry in journal.entries if entry.kind == "cancel" and entry.ordinal in void}
     positions.add(1 if cause.is_from_start else failed_at)
+    if cause.redone_at == failed_at:
+        cause = cause._replace(redone_at=0)
+    positions.add(cause.redone_at or 0)
     cut = _cut_journal(journal, cause, positions, void, has_later_results=bool(later_results))
 
     # The calls that were in progress at the cut.
@@ -179,8 +184,11 @@ def _cut_journal(
     keeps_patches = bool(seen) and has_later_results
     prefix = journal.entries[:index] + _late_reactions(journal, later, seen, keeps_patches=keeps_patches)
 
-    # If the code of a parked flow has raised the exception, the event stands, and only the reaction to it is removed.
-    if cause.parking is not None:
+    # If the fault lies in the flow's own reaction to the event, the event stands, and only that reaction is removed.
+    if seen + 1 == cause.redone_at:
+        if not seen or (later[0].kind == "finish" and later[0].ordinal not in void):
+            prefix.append(later[0])
+    elif cause.parking is not None:
         is_own_exception = seen + 1 == cause.failed_at and not cause.parking.reruns_call
         if not seen or (is_own_exception and later[0].ordinal not in void):
             prefix.append(later[0])
@@ -234,6 +242,12 @@ def _remaining_calls(cut: _Cut, ended: list[int], reopened: set[int]) -> set[int
 def _new_entries(cut: _Cut, remaining: Set[int], ended: list[int], clock: int) -> list[Entry]:
     entries = [entry for entry in cut.prefix if entry.kind != "call" or entry.ordinal in remaining]
     return entries + _finish_events(ended, cut.later, clock)
+
+
+def first_response(journal: Journal, release: str) -> int:
+    """Return the position of the first event to which a release has responded with a call, or 0."""
+    made = (journal.calls[ordinal].call for ordinal in journal.order())
+    return min((call.cause for call in made if call.release == release), default=0)
 
 
 def is_result_held(call: Step) -> bool:

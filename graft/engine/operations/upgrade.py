@@ -63,7 +63,7 @@ def upgrade(s: State, run: Run, command: UpgradeRun) -> str | None:
     _install_plan(s, run, command)
     _start_generation(s, run, command.note)
     switch_plan(s, s.scopes[run.no, 0])
-    _record_pause(s, run)
+    record_pause(s, run)
     return None
 
 
@@ -132,7 +132,7 @@ def _upgrade_live(s: State, run: Run, command: UpgradeRun, analysis: _UpgradeAna
     if run.paused == MANUAL and run.pause_note == pause_note:
         pausing.unpause(s, run)
     elif run.paused:
-        _record_pause(s, run)
+        record_pause(s, run)
     else:
         s.effects += (steps.decide(s, step) for step in undecided if step.status == "ready" and not step.deleted)
         s.effects += (scopes.decide_outputs(s, live) for live in concluding if live.no not in stopped)
@@ -178,7 +178,7 @@ def _switch_scope(
     """Switch a live scope to the new plan, and return the steps that this resets. `limit` is its old timeout."""
     scope, before = live.scope, s.graph_of(live.scope)
     for step in live.leaving:
-        _stop(s, step, below[steps.key_of(step)])
+        stop_step(s, step, below[steps.key_of(step)], UPGRADED)
     switch_plan(s, scope)
     lost = incompatible_ordinals(scope, before, s.graph_of(scope))
     reopened: list[tuple[Step, reopen.RerunSet]] = []
@@ -214,16 +214,16 @@ def _remember_effects(s: State, candidates: list[Step]) -> None:
             step.may_have_effect = True
 
 
-def _stop(s: State, step: Step, below: list[Scope]) -> None:
+def stop_step(s: State, step: Step, below: list[Scope], reason: str) -> None:
     """Cancel a step that is being reset, and its descendants. None may have a running attempt."""
     for scope in reversed(below):
         for child in s.live_children(scope):
-            steps.end(s, child, "cancelled", UPGRADED)
+            steps.end(s, child, "cancelled", reason)
         if scope.status != "ended":
             s.move_scope(scope, "end")
             scope.outcome, scope.open, scope.deadline = "cancelled", 0, 0
     if step.status not in FINAL:
-        steps.end(s, step, "cancelled", UPGRADED)
+        steps.end(s, step, "cancelled", reason)
 
 
 def _renew_deadline(s: State, scope: Scope, before: int | None) -> None:
@@ -280,7 +280,7 @@ def _start_generation(s: State, run: Run, reason: str) -> None:
     s.record_event(run.no, 0, NONE, run.status, reason, run.generation)
 
 
-def _record_pause(s: State, run: Run) -> None:
+def record_pause(s: State, run: Run) -> None:
     """Repeat the pause event, so that the history ends with the run's current status."""
     if run.paused:
         s.record_event(run.no, 0, NONE, "paused", run.pause_note or run.paused, run.generation)

@@ -505,7 +505,7 @@ class TreeBuilder:
             after = tuple(prefix + journal.calls[i].name for i in call.after if i in journal.calls)
             nurseries = call.nursery.split()[: -1 if len(call.nursery) == MAX_TEXT else None]  # the last may be cut off
             unwinds = ending > 0 and is_cleanup(call, ending)
-            view = CallView(call.template, call.line, tuple(nurseries), after, call.summary, unwinds)
+            view = CallView(call.template, call.line, tuple(nurseries), after, call.summary, unwinds, call.release)
             yield self.step_view(scope, template.blocks[0].nodes[0], step, call=view)
 
     def _unstarted_step(self, scope: Scope, node: Node, ordinal: int) -> StepView:
@@ -551,6 +551,7 @@ class TreeBuilder:
             parks_run=awaits_code(step, node),
             is_unresolved=step.status in FINAL and step.has_unreported_effect and node.effect == "once",
             is_confirmed=step.is_confirmed,
+            release=step.release,
         )
 
     def _discard_reason(self, step: Step) -> str:

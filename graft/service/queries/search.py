@@ -28,6 +28,7 @@ from graft.expressions.budget import Strictness
 from graft.ids import HOOK_MARK
 from graft.namespaces import unqualified
 from graft.plan import ErrorRecord
+from graft.plan.apps import split_app_base
 from graft.plan.codec import frozen as without_lists
 from graft.plan.named_queues import DEFAULT_QUEUE
 from graft.plan.spilled import decode_stored, is_spilled, with_json_forms
@@ -103,6 +104,18 @@ def run_details(view: StateView, run: Run) -> RunDetails:
     # The queue has no index term, since the indexes of earlier releases would lack it.
     queue = (run.queue or plan.root.nodes[0].queue or DEFAULT_QUEUE) if plan.root.is_task else ""
     return RunDetails(public, dict(plan.labels), error_type(run.error), text, queue)
+
+
+def run_releases(view: StateView, run: Run) -> list[str]:
+    """Return the releases of an app that have called or executed the current steps of a run."""
+    if split_app_base(run.base) is None:
+        return []
+    releases = {step.release for step in view.steps_of(run.no)}
+    for scope in view.scopes_of(run.no):
+        if scope.history is not None:
+            journal = view.read_journal(scope)
+            releases.update(journal.calls[ordinal].call.release for ordinal in journal.order())
+    return sorted(releases - {""})
 
 
 def run_causes(view: StateView, run: Run) -> str:

@@ -194,7 +194,7 @@ class AddedNodes(_message.Message):
     def __init__(self, path: _Optional[str] = ..., plan: _Optional[bytes] = ...) -> None: ...
 
 class StepView(_message.Message):
-    __slots__ = ("path", "node", "kind", "status", "attempt", "started_at", "ended_at", "error", "reason", "has_out", "children", "map_total", "map_done", "member", "due_at", "item", "rounds", "left_out", "cost", "placement", "call", "other_run", "parks_run", "is_unresolved", "is_confirmed")
+    __slots__ = ("path", "node", "kind", "status", "attempt", "started_at", "ended_at", "error", "reason", "has_out", "children", "map_total", "map_done", "member", "due_at", "item", "rounds", "left_out", "cost", "placement", "call", "other_run", "parks_run", "is_unresolved", "is_confirmed", "release")
     PATH_FIELD_NUMBER: _ClassVar[int]
     NODE_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
@@ -220,6 +220,7 @@ class StepView(_message.Message):
     PARKS_RUN_FIELD_NUMBER: _ClassVar[int]
     IS_UNRESOLVED_FIELD_NUMBER: _ClassVar[int]
     IS_CONFIRMED_FIELD_NUMBER: _ClassVar[int]
+    RELEASE_FIELD_NUMBER: _ClassVar[int]
     path: str
     node: str
     kind: str
@@ -245,7 +246,8 @@ class StepView(_message.Message):
     parks_run: bool
     is_unresolved: bool
     is_confirmed: bool
-    def __init__(self, path: _Optional[str] = ..., node: _Optional[str] = ..., kind: _Optional[str] = ..., status: _Optional[str] = ..., attempt: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., error: _Optional[bytes] = ..., reason: _Optional[str] = ..., has_out: bool = ..., children: _Optional[_Iterable[_Union[StepView, _Mapping]]] = ..., map_total: _Optional[int] = ..., map_done: _Optional[int] = ..., member: _Optional[str] = ..., due_at: _Optional[int] = ..., item: _Optional[str] = ..., rounds: _Optional[int] = ..., left_out: _Optional[int] = ..., cost: _Optional[float] = ..., placement: _Optional[str] = ..., call: _Optional[_Union[CallView, _Mapping]] = ..., other_run: _Optional[str] = ..., parks_run: bool = ..., is_unresolved: bool = ..., is_confirmed: bool = ...) -> None: ...
+    release: str
+    def __init__(self, path: _Optional[str] = ..., node: _Optional[str] = ..., kind: _Optional[str] = ..., status: _Optional[str] = ..., attempt: _Optional[int] = ..., started_at: _Optional[int] = ..., ended_at: _Optional[int] = ..., error: _Optional[bytes] = ..., reason: _Optional[str] = ..., has_out: bool = ..., children: _Optional[_Iterable[_Union[StepView, _Mapping]]] = ..., map_total: _Optional[int] = ..., map_done: _Optional[int] = ..., member: _Optional[str] = ..., due_at: _Optional[int] = ..., item: _Optional[str] = ..., rounds: _Optional[int] = ..., left_out: _Optional[int] = ..., cost: _Optional[float] = ..., placement: _Optional[str] = ..., call: _Optional[_Union[CallView, _Mapping]] = ..., other_run: _Optional[str] = ..., parks_run: bool = ..., is_unresolved: bool = ..., is_confirmed: bool = ..., release: _Optional[str] = ...) -> None: ...
 
 class StepResult(_message.Message):
     __slots__ = ("status", "out", "items", "inputs", "why_ran", "gave", "dependencies", "note")
@@ -724,20 +726,24 @@ class AssessmentQuery(_message.Message):
     def __init__(self, run_id: _Optional[str] = ...) -> None: ...
 
 class RetryQuery(_message.Message):
-    __slots__ = ("run_id", "path", "stale", "plan", "keep", "nodes")
+    __slots__ = ("run_id", "path", "stale", "plan", "keep", "nodes", "release", "repeat")
     RUN_ID_FIELD_NUMBER: _ClassVar[int]
     PATH_FIELD_NUMBER: _ClassVar[int]
     STALE_FIELD_NUMBER: _ClassVar[int]
     PLAN_FIELD_NUMBER: _ClassVar[int]
     KEEP_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
+    RELEASE_FIELD_NUMBER: _ClassVar[int]
+    REPEAT_FIELD_NUMBER: _ClassVar[int]
     run_id: str
     path: str
     stale: _containers.RepeatedScalarFieldContainer[str]
     plan: bytes
     keep: _containers.RepeatedScalarFieldContainer[str]
     nodes: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., stale: _Optional[_Iterable[str]] = ..., plan: _Optional[bytes] = ..., keep: _Optional[_Iterable[str]] = ..., nodes: _Optional[_Iterable[str]] = ...) -> None: ...
+    release: str
+    repeat: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, run_id: _Optional[str] = ..., path: _Optional[str] = ..., stale: _Optional[_Iterable[str]] = ..., plan: _Optional[bytes] = ..., keep: _Optional[_Iterable[str]] = ..., nodes: _Optional[_Iterable[str]] = ..., release: _Optional[str] = ..., repeat: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class RequestQuery(_message.Message):
     __slots__ = ("run_id", "id", "below", "limit")
@@ -1563,20 +1569,22 @@ class QuotaView(_message.Message):
     def __init__(self, namespace: _Optional[str] = ..., active_runs: _Optional[int] = ..., max_active_runs: _Optional[int] = ..., stored_bytes: _Optional[int] = ..., max_stored_bytes: _Optional[int] = ...) -> None: ...
 
 class CallView(_message.Message):
-    __slots__ = ("template", "line", "nurseries", "after", "arguments", "is_cleanup")
+    __slots__ = ("template", "line", "nurseries", "after", "arguments", "is_cleanup", "release")
     TEMPLATE_FIELD_NUMBER: _ClassVar[int]
     LINE_FIELD_NUMBER: _ClassVar[int]
     NURSERIES_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
     ARGUMENTS_FIELD_NUMBER: _ClassVar[int]
     IS_CLEANUP_FIELD_NUMBER: _ClassVar[int]
+    RELEASE_FIELD_NUMBER: _ClassVar[int]
     template: int
     line: str
     nurseries: _containers.RepeatedScalarFieldContainer[str]
     after: _containers.RepeatedScalarFieldContainer[str]
     arguments: str
     is_cleanup: bool
-    def __init__(self, template: _Optional[int] = ..., line: _Optional[str] = ..., nurseries: _Optional[_Iterable[str]] = ..., after: _Optional[_Iterable[str]] = ..., arguments: _Optional[str] = ..., is_cleanup: bool = ...) -> None: ...
+    release: str
+    def __init__(self, template: _Optional[int] = ..., line: _Optional[str] = ..., nurseries: _Optional[_Iterable[str]] = ..., after: _Optional[_Iterable[str]] = ..., arguments: _Optional[str] = ..., is_cleanup: bool = ..., release: _Optional[str] = ...) -> None: ...
 
 class PublishedView(_message.Message):
     __slots__ = ("fields", "version", "is_finished", "is_behind")

@@ -25,12 +25,11 @@ import trio
 from attrs import Factory, define, evolve, frozen
 
 from graft.api.protocol import RunReader, Service
-from graft.api.run_query import RunQuery
+from graft.api.run_query import RunQuery, combine_filters
 from graft.api.runs import RunSummary
 from graft.errors import Denied, ErrorCode, GraftError, RunConflict, UnknownRun, UsageError
 from graft.reasons import parse_reason
 from graft.statuses import FINAL
-from graft.use_cases.explanations.run_filter import combine_filters
 
 PAGE_SIZE: Final = 200
 ROUND_SIZE: Final = 32
@@ -126,6 +125,7 @@ class RunSelection:
         counts: Their number by flow, display status and error type.
         cancelled: The ids of those that were cancelled.
         ended_before: The time just after the last of them ended (Unix ms), or 0.
+        has_unfinished: True if some of them have not ended.
         below: The cursor from which a partial selection continues, or None if it is complete.
     """
 
@@ -136,6 +136,7 @@ class RunSelection:
     counts: Counter[tuple[str, str, str]] = Factory(Counter)
     cancelled: list[str] = Factory(list)
     ended_before: int = 0
+    has_unfinished: bool = False
     below: int | None = None
 
 
@@ -153,6 +154,7 @@ async def select_runs(
             selection.counts[run.name, run.label, run.error_type] += 1
             if run.status == "cancelled":
                 selection.cancelled.append(run.run_id)
+            selection.has_unfinished |= run.ended_at is None
             if run.ended_at is not None:
                 selection.ended_before = max(selection.ended_before, run.ended_at + 1)
         selection.pages.append(SelectedPage(selection.below, page.below, [run.run_id for run in runs]))

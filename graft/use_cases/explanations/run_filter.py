@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, Literal
 
-from graft.api.run_query import FIELDS, comparison
+from graft.api.run_query import FIELDS, combine_filters, comparison
 from graft.api.runs import InboxItem, RunSummary
 from graft.api.timestamps import iso
 from graft.errors import UsageError
@@ -89,11 +89,6 @@ def blocked_runs_filter(also: Iterable[str]) -> Any:
         ("compare", ("var", "status"), (("in", ("list", ("const", "waiting"), ("const", "paused"))),)),
         is_named,
     )
-
-
-def combine_filters(one: Any, other: Any) -> Any:
-    """Return the conjunction of two filters. None matches everything."""
-    return one if other is None else other if one is None else ("and", one, other)
 
 
 def _format_problem(text: str, problem: Any) -> str:

@@ -9,7 +9,7 @@ from contextlib import suppress
 
 from attrs import evolve
 
-from graft.api.operations import Resume, Retry, Upgrade
+from graft.api.operations import Redo, Repair, Resume, Retry
 from graft.api.protocol import Service, run_id_of
 from graft.api.repairs import OnStale, RepairPreview, StaleCheck, has_local_files, may_be_stale
 from graft.api.runs import RunView
@@ -18,16 +18,14 @@ from graft.errors import Denied, UnknownRun
 from graft.plan.calls import is_async
 
 
-async def preview(service: Service, request: Resume | Retry | Upgrade, policy: OnStale | None) -> RepairPreview:
+async def preview(service: Service, request: Repair, policy: OnStale | None) -> RepairPreview:
     from graft.use_cases.repairs.planner import Planner
 
     request = evolve(request, run_id=await run_id_of(service, request.run_id))
     return (await Planner(StaleCheck(policy)).plan(service, request)).preview
 
 
-async def repair(
-    service: Service, request: Resume | Retry | Upgrade, policy: OnStale | None, digest: str, generation: int = 0
-) -> None:
+async def repair(service: Service, request: Repair, policy: OnStale | None, digest: str, generation: int = 0) -> None:
     request = evolve(request, run_id=await run_id_of(service, request.run_id))
     run = await service.get(request.run_id, brief=True)
     check_generation(run.run_id, run.generation, generation)
@@ -40,11 +38,11 @@ async def repair(
     await carry_out(service, plan, digest)
 
 
-def _needs_plan(request: Resume | Retry | Upgrade, run: RunView) -> bool:
+def _needs_plan(request: Repair, run: RunView) -> bool:
     """Return whether the repair may find stale steps."""
     if isinstance(request, Resume):
         return has_local_files(run)
-    if request.path == "":  # `submit` explains an empty path.
+    if isinstance(request, Redo) or request.path == "":  # `submit` explains an empty path.
         return False
     if isinstance(request, Retry):
         return may_be_stale(run)

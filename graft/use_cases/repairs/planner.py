@@ -19,7 +19,7 @@ from attrs import Factory, evolve, frozen
 
 from graft.api.deployments import Deploy
 from graft.api.inspection import RetryEffect, RetryQuery
-from graft.api.operations import ALL_STEPS, DRY_RUN, Resume, Retry, Upgrade
+from graft.api.operations import ALL_STEPS, DRY_RUN, Redo, Repair, Resume, Retry, Upgrade
 from graft.api.protocol import RunReader, Service
 from graft.api.repairs import RepairPreview, StaleCheck, digest_plan, has_local_files, may_be_stale
 from graft.api.runs import RunView, StepView
@@ -57,7 +57,7 @@ class RepairPlan:
         keeps_stale: True if the user has chosen to keep stale steps, including any that only the run itself would find.
     """
 
-    request: Resume | Retry | Upgrade
+    request: Repair
     run: RunView
     stale: StaleSteps = Factory(StaleSteps)
     version: Deploy | None = None
@@ -88,7 +88,7 @@ class RepairPlan:
         """Raise RunConflict if this is not the plan with the confirmed `digest`, or if the repair has to stop."""
         if digest:
             self.preview.confirm(digest, f"run {self.run.run_id}")
-        if isinstance(self.request, Retry):
+        if isinstance(self.request, Retry | Redo):
             self.stale.check_retry(self.run.run_id, force=self.request.force)
         else:
             self.stale.check(self.run.run_id)
@@ -99,7 +99,7 @@ class RepairPlan:
         if is_finished and self.stale.effect.generation:
             return list(rewind_warnings(self.run, self.stale.effect))
         # Unlike a retry, the upgrade of a parked run does not go back past a message that the flow has handled.
-        if isinstance(self.request, Resume) or (isinstance(self.request, Upgrade) and not is_finished):
+        if isinstance(self.request, Resume | Redo) or (isinstance(self.request, Upgrade) and not is_finished):
             return []
         return await read_rewind_warnings(reader, self.run, self.request.path)
 
@@ -126,7 +126,7 @@ class Planner:
     async def plan(
         self,
         reader: RunReader,
-        request: Resume | Retry | Upgrade,
+        request: Repair,
         version: Deploy | int | None = None,
         *,
         keep: Sequence[str] = (),
@@ -149,7 +149,7 @@ class Planner:
     async def _plan(
         self,
         reader: RunReader,
-        request: Resume | Retry | Upgrade,
+        request: Repair,
         version: Deploy | int | None,
         keep: Sequence[str],
         run: RunView | None,
@@ -160,6 +160,11 @@ class Planner:
             case Resume():
                 run = await reader.get(request.run_id, brief=True)
                 return RepairPlan(request, run, await stale_in_resume(reader, run, self._check))
+            case Redo():
+                run = await reader.get(request.run_id, brief=True)
+                check_generation(run.run_id, run.generation, request.generation)
+                query = RetryQuery(run.run_id, release=request.release, repeat=tuple(request.repeat))
+                return RepairPlan(request, run, StaleSteps(await read_plan(reader, query)))
             case Upgrade():
                 run = run or await reader.get(request.run_id)
                 check_upgrade_base(run.run_id, run.flow_base, request.base or run.flow_base)
@@ -256,6 +261,8 @@ async def carry_out(service: Service, plan: RepairPlan, digest: str = "", *, res
                 resumes = resumes and bool((await service.summary(run_id)).paused)
             if resumes:
                 await service.submit(request)
+        case Redo():
+            await service.submit(evolve(request, generation=plan.run.generation))
         case Retry() if summary.status not in FINAL:
             await _retry_unfinished(service, plan, request)
         case Retry() if plan.version is not None:

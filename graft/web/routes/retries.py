@@ -12,6 +12,7 @@ from graft.api.deployments import MAX_VERSION_NUMBER
 from graft.api.operations import Retry
 from graft.api.protocol import RunReader, Service
 from graft.api.repairs import StaleCheck, check_question
+from graft.api.run_query import combine_filters
 from graft.errors import GraftError
 from graft.use_cases.bulk.actions import retry_action
 from graft.use_cases.bulk.runner import (
@@ -23,7 +24,7 @@ from graft.use_cases.bulk.runner import (
     RunResult,
     select_runs,
 )
-from graft.use_cases.explanations.run_filter import combine_filters, ended_before_filter
+from graft.use_cases.explanations.run_filter import ended_before_filter
 from graft.use_cases.repairs.planner import Planner, carry_out
 from graft.use_cases.repairs.retries import preview_on_version
 from graft.use_cases.repairs.retry_preview import RetryPreview

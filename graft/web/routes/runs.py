@@ -13,13 +13,12 @@ from attrs import asdict, evolve, frozen
 from msgspec import Meta
 
 from graft.api.protocol import RunReader, Service
-from graft.api.run_query import IS_PARKED, RunPage, RunQuery, comparison
+from graft.api.run_query import IS_PARKED, RunPage, RunQuery, combine_filters, comparison, ran_on_filter
 from graft.errors import UnknownRun, UsageError
 from graft.platform.wall_clock import now_ms
 from graft.statuses import FINAL
 from graft.use_cases.explanations.run_filter import (
     RunOrder,
-    combine_filters,
     parse_filter,
     queue_and_error_filter,
     sort_key,
@@ -47,6 +46,7 @@ ErrorType = Annotated[
     Meta(min_length=1, max_length=MAX_FILTER_CHARS, description="The type of the error, such as `python.KeyError`."),
 ]
 TenantName = Annotated[str, Meta(min_length=1, max_length=MAX_FILTER_CHARS, description="The tenant of the run.")]
+RanOn = Annotated[str, Meta(min_length=1, max_length=MAX_FILTER_CHARS, description="The release of one of its steps.")]
 RunNumber = Annotated[int, Meta(ge=1, le=1 << 62)]  # in a cursor
 
 
@@ -89,6 +89,7 @@ class RunFilters:
     queue: Queue | None = None
     error_type: ErrorType | None = None
     tenant: TenantName | None = None
+    ran_on: RanOn | None = None
 
     def query(self) -> RunQuery:
         """Convert the filters to a query. Raises UsageError."""
@@ -102,6 +103,7 @@ class RunFilters:
             condition = combine_filters(condition, parse_filter(self.where))
         if self.status is not None:
             condition = combine_filters(comparison("status", "==", self.status), condition)
+        condition = combine_filters(condition, ran_on_filter(self.ran_on))
         is_live = self.status is not None and self.status not in FINAL
         return RunQuery(self.prefix, self.name, self.hooks, condition, self.search.strip(), is_live)
 

@@ -114,6 +114,7 @@ def requests_for(method, values):
     if method.service == "Cluster":
         return [method.request()]
     if method.name == "Act":
+        values = values | {"release": "v1"}
         return [
             pb.ActRequest(act=operation, **pick(attrs.fields_dict(record))) for operation, record in OPERATIONS.items()
         ]

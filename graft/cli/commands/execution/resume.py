@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import click
 
 from graft.api import exit_codes
-from graft.api.operations import Resume, Retry
+from graft.api.operations import Redo, Resume, Retry
 from graft.api.protocol import RunReader, Service, last_event
 from graft.cli.options.common import node_option, reason_option
 from graft.cli.options.location import location_options
@@ -25,7 +25,7 @@ from graft.cli.repairs import make_planner, note_digest, plan_with_user
 from graft.errors import UnknownRun, UsageError
 from graft.formatting import join_names
 from graft.statuses import FINAL, MANUAL
-from graft.use_cases.connections.data_directory import find_step
+from graft.use_cases.connections.data_directory import find_step, has_owner
 from graft.use_cases.connections.interrupts import Interrupts
 from graft.use_cases.connections.location import Location
 from graft.use_cases.cooperation.related_runs import RelatedRuns
@@ -164,6 +164,12 @@ async def _preview(source: RunReader, run: str | None, policy: OnStale | None, l
     is_flag=True,
     help="With filters: also select cancelled runs, and failures that are dismissed, handled or superseded.",
 )
+@click.option(
+    "--redo", is_flag=True, help="With --flow and --ran-on: rewind the runs to before their first call on that release."
+)
+@click.option(
+    "--repeat", multiple=True, metavar="TASK", help="With --redo: allow it to discard the results of TASK. Repeatable."
+)
 @stale_option
 @force_option
 @digest_option
@@ -179,6 +185,8 @@ def retry(
     upgrade: bool,
     selector: Selector,
     unsuccessful: bool,
+    redo: bool,
+    repeat: tuple[str, ...],
     stale: OnStale | None,
     force: bool,
     plan_digest: str,
@@ -205,11 +213,24 @@ def retry(
     Instead of RUN, select many failing runs as in `graft cancel`, or with --waiting the unfinished ones whose steps
     gave up. Each is retried once, even if it fails again meanwhile. The command waits for them only if no other process
     runs them.
+
+    --redo continues the runs of a faulty release on the current one, if they have failed or cannot replay. It skips a
+    run that would lose a finished step, unless that is pure, cached or named by --repeat.
     """
+    if repeat and not redo:
+        raise UsageError("--repeat requires --redo")
+    if redo and not (selector.filters.flow and selector.filters.ran_on and run is None):
+        hint = "to redo one run, add --where \"id == 'RUN'\""
+        raise UsageError("--redo requires --flow and --ran-on, and takes no RUN", hint=hint)
     if selector.is_bulk(has_runs=run is not None):
         _reject_single_run_options({"--from": from_node, "--no-wait": no_wait, "--plan-digest": plan_digest or None})
         if unsuccessful and selector.waiting:
             raise UsageError("--waiting selects unfinished runs, so it excludes --unsuccessful")
+        if redo:
+            request = Redo("", selector.filters.ran_on or "", repeat, reason, force=force)
+            return _redo_matching(
+                request, selector, location, unsuccessful=unsuccessful, plan_only=plan_only, as_json=as_json
+            )
         return _retry_matching(
             selector,
             reason,
@@ -298,6 +319,27 @@ def _reject_single_run_options(options: Mapping[str, object]) -> None:
     for option, value in options.items():
         if value not in (None, False):
             raise UsageError(f"{option} applies to a single run, not to filters", hint="omit it, or name one RUN")
+
+
+def _redo_matching(
+    request: Redo, selector: Selector, location: Location, *, unsuccessful: bool, plan_only: bool, as_json: bool
+) -> int:
+    from graft.cli.bulk import act_on_matching
+    from graft.cli.options.cluster import call_service
+    from graft.use_cases.bulk.actions import find_unreplayable, redo_action
+
+    query = selector.filters.query(hooks=selector.hooks, live=True)
+    unreplayable = set[str]()
+
+    async def replay(service: Service) -> None:
+        unreplayable.update(await find_unreplayable(service, query))
+
+    location = location.accepting_environment()
+    if location.is_remote or has_owner(location.data):  # Otherwise the app has no worker that could replay a run.
+        call_service(location, replay)
+    action = redo_action(request, unreplayable, unsuccessful=unsuccessful)
+    if_empty = f"no run with a step on release {request.release} is failing, or is known not to replay"
+    return act_on_matching(action, selector, location, as_json=as_json, plan_only=plan_only, if_empty=if_empty)
 
 
 def _retry_matching(

@@ -13,7 +13,7 @@ from attrs import evolve
 
 from graft.api.json_records import params_and_outputs, summary_record
 from graft.api.protocol import RunReader
-from graft.api.run_query import FIELDS, RunQuery
+from graft.api.run_query import FIELDS, RunQuery, combine_filters
 from graft.api.runs import RunSummary
 from graft.cli.options.location import location_options
 from graft.cli.options.run_filters import Filters, filter_options
@@ -32,7 +32,6 @@ from graft.use_cases.connections.location import Location
 from graft.use_cases.explanations.run_filter import (
     RunOrder,
     blocked_runs_filter,
-    combine_filters,
     sort_key,
     waiting_reasons,
 )

@@ -41,6 +41,7 @@ from graft.service.queries.inspection.exchanges import find_requests, find_start
 from graft.service.queries.inspection.footprints import find_footprints
 from graft.service.queries.inspection.items import count_items, find_items, item_step, slowest_items
 from graft.service.queries.inspection.joint_retries import joint_retry_effect
+from graft.service.queries.inspection.redo import redo_effect
 from graft.service.queries.inspection.states import Checkpoint, Pacer, PastState, RunState
 from graft.service.queries.run_views import MAX_HOOKS, TreeBuilder, summary
 from graft.service.queries.waits import WaitInspector
@@ -74,6 +75,8 @@ class Inspector:
             return await find_events(state, query, pacer)
         if isinstance(query, SampleQuery):
             return await sample_events(state, query.limit, pacer)
+        if isinstance(query, RetryQuery) and query.release:
+            return redo_effect(state, query.release, query.repeat)
         if isinstance(query, RetryQuery):
             return await joint_retry_effect(state, query, self._checkpoint)
         if isinstance(query, RequestQuery):

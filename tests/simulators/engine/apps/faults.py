@@ -17,6 +17,7 @@ from tests.simulators.engine import injectors
 from tests.simulators.engine.apps.checks import APP, is_parked_by_release
 from tests.simulators.engine.apps.customers import change_customer, check_customers, with_customers
 from tests.simulators.engine.apps.queues import QUEUES, with_pauses
+from tests.simulators.engine.apps.redos import redo, with_redos
 from tests.simulators.engine.apps.scripts import as_async
 from tests.simulators.engine.apps.world import CANCELLED, FIRST_RELEASE, LEASE_MS, AppWorker, AppWorld
 from tests.simulators.engine.plans import without_check_delays
@@ -54,6 +55,7 @@ def draw_app(seed: int) -> Trial:
         blocks = (evolve(block, nodes=without_check_delays(block.nodes)) for block in plan.blocks)
         plan = evolve(plan, blocks=tuple(blocks))
     trial = with_pauses(evolve(trial, plan=plan, faults=tuple(faults), is_flat=False, is_app=True), span_ms)
+    trial = with_redos(trial, span_ms)
     return with_customers(trial, span_ms)
 
 
@@ -81,6 +83,8 @@ def inject(world: AppWorld, fault: Fault) -> None:
     elif fault.kind == "pause_queue":
         world.fired[fault.kind] += 1
         pause_queue(world, fault.rng())
+    elif fault.kind == "redo":
+        redo(world, fault.rng())
     elif fault.kind == "change_customer":
         change_customer(world, fault.rng())
     elif fault.kind != "fire" or world.trial.plan.name in world.engine.state.schedules:

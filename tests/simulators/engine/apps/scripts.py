@@ -99,6 +99,12 @@ def activate(script: tuple[Stage, ...], journal: Journal, epoch: int, has_succee
     return Report("succeeded", activation)
 
 
+def made_by(report: Report, release: str) -> Report:
+    """Mark the new calls of an activation with the release that has run it."""
+    calls = tuple(replace(new, call=replace(new.call, release=release)) for new in report.activation.calls)
+    return report._replace(activation=replace(report.activation, calls=calls))
+
+
 def _event_positions(journal: Journal) -> tuple[dict[int, int], int]:
     """Return the position of each call's finish by its ordinal, and that of the first stop, or 0. They count from 1."""
     events = list(enumerate((entry for entry in journal.entries if entry.kind in EVENTS), start=1))

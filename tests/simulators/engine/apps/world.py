@@ -38,7 +38,7 @@ from graft.statuses import LOST_MEMBER
 from tests.simulators.engine.apps.checks import APP, BudgetModel, ReleaseModel
 from tests.simulators.engine.apps.effects import WorkerEffects
 from tests.simulators.engine.apps.queues import QueueModel
-from tests.simulators.engine.apps.scripts import Report, activate, draw_script
+from tests.simulators.engine.apps.scripts import Report, activate, draw_script, made_by
 from tests.simulators.engine.effects import ABSENT, LATE, role_of
 from tests.simulators.engine.trial import Trial
 from tests.simulators.engine.world import AttemptResult, EngineWorld
@@ -464,6 +464,7 @@ class AppWorld(EngineWorld):
             scope.history.epoch,
             lambda ordinal: self._has_succeeded((scope.run, scope.no, ordinal)),
         )
+        report = made_by(report, state.steps[attempt.key].release)
         delay_ms = self._draws.exponential(15)
         self.call_later(delay_ms, self._end_execution, attempt, "", lambda: self._report_activation(attempt, report))
 
