@@ -41,12 +41,29 @@ class FiringView:
 
 
 @frozen
+class MatchedValueView:
+    """A value of the `match` params of a trigger on several flows.
+
+    Attributes:
+        value: The params, as in `day=2026-03-01`.
+        status: `waiting` for upstream runs, `pending` until its run starts, `running`, `done` or `failed`.
+        waiting_for: The flows that have no success for it, or have an unfinished run.
+        run_id: The run that has failed, or for `done` the latest one that the trigger has started, if any.
+    """
+
+    value: str
+    status: str
+    waiting_for: tuple[str, ...]
+    run_id: str
+
+
+@frozen
 class TriggerView:
     """A trigger of a deployed flow.
 
     Attributes:
         name: Its name within the flow.
-        kind: `webhook`, `file` or `flow`.
+        kind: `webhook`, `file`, `flow`, or `join` for a flow trigger with `match`.
         description: The event that it waits for.
         url_path: For a webhook, the path on any member's web listener.
         problem: What currently keeps it from starting runs, if anything.
@@ -57,6 +74,8 @@ class TriggerView:
         rejected: The number of rejected deliveries.
         deliveries: The latest rejected deliveries, duplicates and URL checks, newest first. They are not in `firings`.
         waiting: For a file trigger, why the newest files have not started a run, such as a missing marker.
+            For a join, that it is still reading the stored runs.
+        values: For a join, the latest 100 values that are not done, and then the latest 20 that are.
     """
 
     name: str
@@ -70,6 +89,7 @@ class TriggerView:
     rejected: int = 0
     deliveries: tuple[FiringView, ...] = ()
     waiting: str = ""
+    values: tuple[MatchedValueView, ...] = ()
 
 
 @frozen

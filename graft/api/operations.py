@@ -44,6 +44,7 @@ class Retry:
     force: bool = False
     stale: Sequence[str] = field(default=(), kw_only=True)  # the paths of further steps of a finished run to rerun
     generation: int = field(default=0, kw_only=True)  # the generation that the run must have, or 0 for any
+    no_triggers: bool = field(default=False, kw_only=True)  # for a finished run, as in `graft.api.starts.Start`
 
 
 @frozen
@@ -72,6 +73,7 @@ class Upgrade:
     path: str | None = None  # a step of a finished run to rerun from, as in `Retry`
     force: bool = False  # likewise
     stale: Sequence[str] = field(default=(), kw_only=True)  # likewise
+    no_triggers: bool = field(default=False, kw_only=True)  # likewise
 
 
 def is_dry_run(data: object) -> bool:

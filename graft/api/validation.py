@@ -23,7 +23,7 @@ from graft.plan.nesting import MAX_JSON_DEPTH, nests_deeper
 from graft.plan.params import limit_problems
 from graft.plan.placement import external_executors
 from graft.plan.spilled import decode_stored, is_spilled
-from graft.plan.types import convert, render_type
+from graft.plan.types import convert, may_be_scalar, render_type
 
 _ID_SYNTAX: Final = "use 1 to 200 letters, digits and . _ : @ + = , -, starting with a letter or a digit"
 MAX_BASE: Final = 4095  # bytes (PATH_MAX on Linux, without the terminator)
@@ -204,6 +204,25 @@ def validate_schedules(plan: Plan, schedules: Iterable[DeclaredSchedule]) -> tup
     except (ArithmeticError, LookupError, TypeError, ValueError) as error:
         raise UsageError(f"invalid schedule: {error}") from None
     return declared
+
+
+def check_matched_params(triggers: Iterable[DeclaredTrigger], upstream: Plan) -> None:
+    """Raise UsageError if one of the triggers follows a flow, and matches a param by which it cannot tell its runs."""
+    params = {param.name: param for param in upstream.root.params}
+    for trigger in triggers:
+        for name in trigger.match if upstream.name in trigger.flows else ():
+            if name not in params:
+                problem = "has no such param"
+            elif params[name].secret:
+                problem = "declares it as secret"
+            elif not may_be_scalar(params[name].type):
+                problem = f"declares it as {render_type(params[name].type)}, which is not a scalar"
+            else:
+                continue
+            raise UsageError(
+                f"the trigger `{trigger.name}` cannot match `{name}`: the flow {upstream.name} {problem}",
+                hint=f"change `match`, or first deploy a version of {upstream.name} that has it as a public scalar",
+            )
 
 
 def validate_triggers(triggers: Iterable[DeclaredTrigger]) -> None:

@@ -98,7 +98,7 @@ from graft.engine.records import (
     run_key,
     unassessed_key,
 )
-from graft.engine.registries import aliases, carried_files, triggers
+from graft.engine.registries import aliases, carried_files, trigger_slots, triggers
 from graft.engine.replay_rules import (
     CONTAINED_ERROR_RULES,
     ERROR_TYPE_RULES,
@@ -751,7 +751,9 @@ def _end_run(s: State, run: Run, scope: Scope, error: ErrorRecord | None) -> Non
     aliases.hold_if_failed(s, run)
     handover.run_finished(s, run)
     peer_waits.wake(s, run)
-    triggers.run_finished(s, run)
+    if s.triggers:
+        triggers.run_finished(s, run)
+        trigger_slots.update(s, run)
     carried_files.run_finished(s, run)
     deadlines.run_finished(s, run)
     if ANOMALY_EVENT in s.plans[run.plan].hooks:

@@ -44,6 +44,11 @@ def isolate_like(partial: Plan, flow: Plan) -> Plan:
     return flow
 
 
+def is_partial(plan: Plan) -> bool:
+    """Return whether a plan is one for `--up-to`, or has the outputs of one for `--only`."""
+    return bool(plan.up_to) or any(plan.root.outputs == outputs_of(node.name) for node in plan.root.nodes)
+
+
 def outputs_of(*names: str) -> Tree:
     """Build the outputs of a partial run: a table of the given nodes' results, with null for those that have none."""
 

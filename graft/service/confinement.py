@@ -27,6 +27,7 @@ QUALIFIED_FIELDS: Final = {
     "FiringView": ("run_id",),
     "InboxItem": ("run_id", "name"),
     "ItemsSucceeded": ("run_id",),
+    "MatchedValueView": ("run_id",),
     "MomentView": ("run_id",),
     "NamedQueueView": ("app",),
     "QueueView": ("flow",),
@@ -40,7 +41,7 @@ QUALIFIED_FIELDS: Final = {
     "StartOutcome": ("run_id",),
     "StartedSlice": ("runs",),
     "Template": ("plan",),
-    "TriggerView": ("firings", "deliveries"),
+    "TriggerView": ("firings", "deliveries", "values"),
 }
 """The fields of each response record that hold stored names. Classes are listed by name to avoid importing them."""
 

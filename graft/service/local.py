@@ -408,6 +408,7 @@ class LocalService(StateReader):
                     force=force,
                     stale=operation.stale,
                     generation=operation.generation,
+                    no_triggers=operation.no_triggers,
                     by=user,
                     roles=roles,
                 )
@@ -426,6 +427,7 @@ class LocalService(StateReader):
                     path=path,
                     force=force,
                     stale=operation.stale,
+                    no_triggers=operation.no_triggers,
                     by=user,
                     roles=roles,
                 )

@@ -33,6 +33,11 @@ params = { text = "${ trigger.path }" }
 name = "alert"
 flow = "extract"
 status = ["failed"]
+
+[[triggers]]
+flow = ["orders", "web-clicks"]
+match = ["day"]
+params = { text = "${ trigger.runs['web-clicks'].outputs[trigger.params.day] }" }
 """
 PYTHON = """
 from graft import expression, flow, shell
@@ -50,6 +55,11 @@ from graft import expression, flow, shell
         },
         {"file": "incoming/*.csv", "params": {"text": expression("trigger.path")}},
         {"name": "alert", "flow": "extract", "status": ["failed"]},
+        {
+            "flow": ["web-clicks", "orders"],
+            "match": ["day"],
+            "params": {"text": expression("trigger.runs['web-clicks'].outputs[trigger.params.day]")},
+        },
     ],
 )
 def load(text: str = ""):
@@ -63,10 +73,11 @@ def compiled(path, text):
 
 
 def test_defaults_and_encoding(tmp_path):
-    webhook, file, flow = triggers = compiled(tmp_path / "flow.toml", FLOW + TRIGGERS).triggers
+    webhook, file, flow, join = triggers = compiled(tmp_path / "flow.toml", FLOW + TRIGGERS).triggers
     assert (webhook.name, webhook.header) == ("webhook", "x-signature")
     assert (file.source, file.settle_ms) == (f"{tmp_path}/incoming/*.csv", 10_000)
     assert flow.describe() == "flow extract failed or timed_out"
+    assert (join.name, join.flows, join.match) == ("flow", ["orders", "web-clicks"], ("day",))
     assert tuple(decode_trigger(encode_trigger(trigger)) for trigger in triggers) == triggers
 
 
@@ -145,3 +156,25 @@ def test_header_of_another_scheme_is_a_warning(tmp_path, keys, scheme):
 def test_a_header_name_with_capitals_is_a_warning(tmp_path, when, count):
     trigger = f"""triggers = [{{ secret = 'HOOK', webhook = 'token', when = "{when}" }}]\n"""
     assert [warning.code for warning in compiled(tmp_path / "flow.toml", FLOW + trigger).warnings] == ["GR523"] * count
+
+
+@pytest.mark.parametrize(
+    ("trigger", "message"),
+    [
+        ("flow = ['a', 'b']", "needs `match`"),
+        ("flow = []\nmatch = []", "empty list"),
+        ("flow = ['a', 'load']\nmatch = []", "cannot trigger itself"),
+        ("flow = ['a', 'b.toml']\nmatch = []", "invalid `flow`"),
+        ("flow = ['a', 'b']\nmatch = 'day'", "cannot be a string"),
+        ("flow = 'a'\nmatch = []\nstatus = ['failed']", "only on successes"),
+        ("file = 'a'\nmatch = ['day']", "`match` requires `flow`"),
+        ("flow = ['a', 'b']\nmatch = ['day']\nparams.text = '${ trigger.params.dya }'", "dya"),
+        ("flow = ['a', 'b']\nmatch = ['day']\nparams.text = '${ trigger.runs.nope.run_id }'", "nope"),
+        ("flow = ['a', 'b']\nmatch = ['day']\nparams.text = '${ trigger.outputs.rows }'", "outputs"),
+    ],
+)
+def test_mistakes_in_a_trigger_on_several_flows(tmp_path, trigger, message):
+    with pytest.raises(InvalidFlow) as error:
+        compiled(tmp_path / "flow.toml", f"{FLOW}[[triggers]]\n{trigger}")
+    [diagnostic] = error.value.diagnostics
+    assert message in diagnostic.message

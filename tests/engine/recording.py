@@ -85,7 +85,7 @@ from tests.engine import (
 )
 from tests.engine.test_deployments import DAILY, HOURLY, NEW, activate, deploy, revision
 from tests.engine.test_jobs import job, started
-from tests.engine.trigger_scenario import triggers
+from tests.engine.trigger_scenario import trigger_slots, triggers
 from tests.member.cluster.members import led_by_c, open_cluster
 from tests.support.engines import EngineHarness, flow, task
 from tests.support.recorded_logs import GOLDEN, replay, write_log
@@ -744,6 +744,7 @@ TOGETHER: Final = {
     "tokens": tokens,
     "home": home,
     "orphans": orphans,
+    "trigger_slots": trigger_slots,
     "triggers": triggers,
 }
 

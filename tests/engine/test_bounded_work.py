@@ -304,6 +304,7 @@ def change_registries(cluster):
     cluster.accept(c.RemoveSchedules(("other",)))
     cluster.accept(c.DeployFlow(plan, triggers=(encode_trigger(DeclaredTrigger("new", "file", "/in/*")),)))
     cluster.accept(c.FireTrigger("other:new", 1, plan, "event", "label", "started", run_id="triggered"))
+    cluster.accept(c.FillSlots("other:new", b"", (1,), 0))
     cluster.accept(c.ReportTrigger("other:new", "unreadable"))
     cluster.accept(c.ActivateVersion("other", cluster.state.deployments["other"].revision, 1))
     cluster.accept(c.RemoveDeployment("other", cluster.state.deployments["other"].revision))

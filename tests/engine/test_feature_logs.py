@@ -62,6 +62,7 @@ STATES = {
     "threads": (10, "22865f0587afdd6f"),
     "together": (14, "c47b41484a6f6374"),
     "tokens": (5, "bcfa7ccd69fed622"),
+    "trigger_slots": (22, "31d9ac440bfa1dc1"),
     "triggers": (20, "c4604f317db42751"),
     "upgrade": (10, "e78ec3a363ef8e60"),
 }

@@ -1,9 +1,9 @@
-"""The scenario of `golden/features/triggers.log`."""
+"""The scenarios of `golden/features/triggers.log` and `trigger_slots.log`."""
 
 import pytest
 
 from graft.service.triggers import files
-from tests.support.triggers import open_triggers
+from tests.support.triggers import ECHO, open_triggers
 
 
 async def triggers(base):
@@ -26,3 +26,19 @@ async def triggers(base):
             await world.deploy("flow = 'g'", name=name)
         await world.poll("g")
         await world.texts("g")
+
+
+async def trigger_slots(base):
+    """Fill slots from a stored run, fire, fire again after a retry, and remove an input."""
+    flow = ECHO + "params.day = { default = 'mon' }"
+    async with open_triggers(base) as world:
+        await world.api.run(flow, "a", name="a")
+        await world.deploy("flow = ['a', 'b']\nmatch = ['day']")
+        await world.api.run(flow, "b", name="b")
+        await world.poll()
+        await world.texts()
+        await world.engine.retry("a", "echo")
+        await world.engine.wait("a")
+        await world.poll()
+        await world.texts()
+        await world.service.remove(["b"])

@@ -38,7 +38,7 @@ class Triggers:
         if name not in self._sources:
             status = await self.status(name)
             trigger = ActiveTrigger(self.host, f"{name}:{status.name}")
-            self._sources[name] = trigger, {"file": FileSource, "flow": CompletionSource}[status.kind](trigger)
+            self._sources[name] = trigger, (FileSource if status.kind == "file" else CompletionSource)(trigger)
         return await poll(*self._sources[name])
 
     async def run_ids(self, name="f"):

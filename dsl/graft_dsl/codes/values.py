@@ -460,7 +460,7 @@ CODES: tuple[Code, ...] = (
         "invalid trigger",
         """
         A trigger needs exactly one of `webhook` (with the name of a secret), `file` (a glob pattern) and `flow` (the
-        name of another flow). It cannot set secret params.
+        name of another flow, or a list of them with `match`). It cannot set secret params.
         """,
         """
         [nodes.hello]

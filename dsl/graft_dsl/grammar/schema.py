@@ -220,9 +220,10 @@ def _choice_schema(shape: OneOf) -> Schema:
 
 
 def _list_schema(shape: ListOf) -> Schema:
-    return {"type": "array", "items": _shape(shape.element)} | (
-        {"minItems": shape.min_length} if shape.min_length else {}
-    )
+    array: Schema = {"type": "array", "items": _shape(shape.element)}
+    if shape.min_length:
+        array["minItems"] = shape.min_length
+    return {"anyOf": [_shape(shape.element), array]} if shape.or_single else array
 
 
 def _number_schema(shape: Number) -> Schema:

@@ -157,11 +157,12 @@ class Argv(msgspec.Struct, frozen=True):
 
 
 class ListOf(msgspec.Struct, frozen=True):
-    """A list. `is_command` marks an interpreter's command line."""
+    """A list. `is_command` marks an interpreter's command line. With `or_single`, a string stands for itself."""
 
     element: Shape
     min_length: int = 0
     is_command: bool = False
+    or_single: bool = False
 
 
 class TableOf(msgspec.Struct, frozen=True):
@@ -299,6 +300,8 @@ def describe_shape(shape: Shape, plural: bool = False) -> str:
             return f"an integer from {shape.minimum} to {shape.maximum}, or a template"
         case Number():
             return f"a number from {shape.minimum:g} to {shape.maximum:g}"
+        case ListOf(or_single=True):
+            return f"{describe_shape(shape.element)}, or a list of them"
         case ListOf():
             return f"a list of {describe_shape(shape.element, plural=True)}"
         case TableOf():

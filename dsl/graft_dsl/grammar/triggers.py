@@ -13,6 +13,7 @@ from graft_dsl.grammar.shapes import (
     Fields,
     KeySpec,
     ListOf,
+    Name,
     OneOf,
     TableOf,
     TemplateText,
@@ -34,7 +35,11 @@ TRIGGER = Fields(
         "file": KeySpec(Text("a glob pattern", plain=True), "start when a matching file is complete"),
         "settle": KeySpec(Duration(), "how long the file must stay unchanged (default: 10s, or 0s with `marker`)"),
         "marker": KeySpec(Text("a suffix", plain=True), 'wait for a marker file with this extra suffix, e.g. ".done"'),
-        "flow": KeySpec(Text("the name of a flow", plain=True), "start when a run of this flow finishes"),
+        "flow": KeySpec(
+            ListOf(Text("the name of a flow", plain=True), min_length=1, or_single=True),
+            "start when a run of this flow finishes, or when one of each has succeeded",
+        ),
+        "match": KeySpec(ListOf(Name("param")), "the params in which the runs of the flows must agree"),
         "status": KeySpec(ListOf(OneOf(RUN_ENDS), min_length=1), 'the outcomes that count (default: ["succeeded"])'),
         "when": KeySpec(Condition(), "ignore events for which this is false; can use `trigger`"),
         "params": KeySpec(TableOf(Anything()), "params for each run; can use `trigger`"),
@@ -46,7 +51,7 @@ TRIGGER = Fields(
 KIND_KEYS: Final[dict[TriggerKind, tuple[str, ...]]] = {
     "webhook": ("secret", "header", "delivery_id"),
     "file": ("settle", "marker"),
-    "flow": ("status",),
+    "flow": ("status", "match"),
 }
 """The keys that only one kind of trigger accepts."""
 
@@ -54,8 +59,12 @@ _EVENT_FIELDS: Final[dict[TriggerKind, dict[str, str]]] = {
     "webhook": {"body": "any", "headers": "record", "query": "record"},
     "file": {"path": "string", "name": "string", "size": "int", "modified_at": "datetime"},
     "flow": {"run_id": "string", "status": "string", "reason": "string", "params": "record", "outputs": "record"},
+    "join": {"params": "record", "runs": "record"},
 }
-ANY_EVENT_TYPE: Any = ("record", tuple(field for fields in _EVENT_FIELDS.values() for field in fields.items()))
+ANY_EVENT_TYPE: Any = (
+    "record",
+    tuple(dict(pair for fields in _EVENT_FIELDS.values() for pair in fields.items()).items()),
+)
 
 
 def kinds_in(table: Mapping[str, Any]) -> list[TriggerKind]:
@@ -66,4 +75,21 @@ def kinds_in(table: Mapping[str, Any]) -> list[TriggerKind]:
 def event_type(table: Mapping[str, Any]) -> Any:
     """Return the type of `trigger` in the expressions of a trigger's table."""
     kinds = kinds_in(table)
-    return ("record", tuple(_EVENT_FIELDS[kinds[0]].items())) if len(kinds) == 1 else "any"
+    if len(kinds) != 1:
+        return "any"
+    event = ("record", tuple(_EVENT_FIELDS[kinds[0]].items()))
+    if kinds != ["flow"] or not is_join(table):
+        return event
+    params = ("record", tuple((name, "any") for name in names_in(table, "match")))
+    runs = ("record", tuple((flow, event) for flow in names_in(table, "flow")))
+    return ("record", (("params", params), ("runs", runs)))
+
+
+def is_join(table: Mapping[str, Any]) -> bool:
+    return "match" in table or isinstance(table.get("flow"), list)
+
+
+def names_in(table: Mapping[str, Any], key: str) -> list[str]:
+    """Return the distinct strings under a key that takes one or several, sorted."""
+    value = table.get(key)
+    return sorted({name for name in (value if isinstance(value, list) else [value]) if isinstance(name, str)})

@@ -15,7 +15,7 @@ from graft.plan.deployment import LOCAL_NAME, MAX_TRIGGERS, SIGNATURE_HEADERS, D
 from graft_dsl.checks.expression_types import ExpressionTyper
 from graft_dsl.declarations import FlowDecl, StartRuleDecl
 from graft_dsl.diagnostics import At
-from graft_dsl.grammar.triggers import ANY_EVENT_TYPE, KIND_KEYS, event_type, kinds_in
+from graft_dsl.grammar.triggers import ANY_EVENT_TYPE, KIND_KEYS, event_type, is_join, kinds_in, names_in
 from graft_dsl.reader.start_rules import NAME_FORM, check_params, params_tree
 from graft_dsl.suggest import quoted
 
@@ -74,9 +74,17 @@ def _check_keys(flow: FlowDecl, trigger: StartRuleDecl, kind: TriggerKind) -> No
             if key in trigger.written and owner != kind:
                 report.error("GR023", f"`{key}` requires `{owner}`", (*at, key), part="key")
     for key, mistake, expected in _INVALID_TEXT:
-        if re.search(mistake, keys.get(key, "")):
-            report.error("GR521", f"invalid `{key}` {quoted(keys[key])}", (*at, key), expected=expected)
-    if keys.get("flow") == flow.name:
+        for text in names_in(keys, key):
+            if re.search(mistake, text):
+                report.error("GR521", f"invalid `{key}` {quoted(text)}", (*at, key), expected=expected)
+    if kind == "flow" and is_join(trigger.written):
+        if "match" not in trigger.written:
+            suggestion = 'name the params that identify the data, as in match = ["day"]; with [], any runs match'
+            report.error("GR521", "a list of flows needs `match`", (*at, "flow"), suggestion=suggestion)
+        if "status" in trigger.written:
+            message = "a trigger with `match` fires only on successes"
+            report.error("GR521", message, (*at, "status"), part="key", suggestion="remove `status`")
+    if flow.name in names_in(keys, "flow"):
         report.error("GR521", "a flow cannot trigger itself", (*at, "flow"), suggestion="use `repeat` or a schedule")
 
 
@@ -164,14 +172,18 @@ def _secret(flow: FlowDecl, name: str) -> DeclaredSecret:
 def _trigger(flow: FlowDecl, trigger: StartRuleDecl) -> DeclaredTrigger:
     keys = trigger.keys
     [kind] = kinds_in(keys)
+    name = keys.get("name", kind)
     source = keys[kind]
+    if is_join(keys):
+        kind = "join"
+        source = " ".join(names_in(keys, "flow"))
     if kind == "file":
         source = os.path.normpath(os.path.join(glob.escape(os.path.realpath(flow.base)), source))
     statuses = set(keys.get("status", ("succeeded",) if kind == "flow" else ()))
     if "failed" in statuses:
         statuses.add("timed_out")  # as for the `failure` hook
     return DeclaredTrigger(
-        name=keys.get("name", kind),
+        name=name,
         kind=kind,
         source=source,
         params=params_tree(flow, trigger),
@@ -182,4 +194,5 @@ def _trigger(flow: FlowDecl, trigger: StartRuleDecl) -> DeclaredTrigger:
         settle_ms=keys.get("settle", DEFAULT_SETTLE_MS if kind == "file" and "marker" not in keys else 0),
         statuses=tuple(sorted(statuses)),
         marker=keys.get("marker", ""),
+        match=tuple(names_in(keys, "match")),
     )

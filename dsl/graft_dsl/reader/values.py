@@ -596,6 +596,8 @@ class ValueReader:
 
     def list_of(self, shape: ListOf, value: Any, at: At) -> Any:
         """Read a list. For any other value, report an error that shows the list that was probably meant."""
+        if shape.or_single and isinstance(value, str):
+            return self.read(shape.element, value, at)
         if not isinstance(value, list):
             single = isinstance(value, str) and "${" not in value
             example = f"[{shape.element.example}]" if isinstance(shape.element, Fields) else None

@@ -54,6 +54,9 @@ def _status_lines(trigger: TriggerView) -> Iterator[str]:
         yield f"  waiting: {trigger.waiting}"
     if trigger.pending:
         yield f"  pending events: {trigger.pending}"
+    for value in trigger.values:
+        status = f"waiting for {', '.join(value.waiting_for)}" if value.status == "waiting" else value.status
+        yield "  " + "  ".join(filter(None, (value.value, status, value.run_id)))
     if trigger.member:
         yield f"  rejected by member {trigger.member} since it started: {trigger.rejected}"
     events = sorted((*trigger.deliveries, *trigger.firings), key=lambda event: -event.at)

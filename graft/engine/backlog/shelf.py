@@ -15,7 +15,7 @@ from graft.engine.backlog import rows
 from graft.engine.effects import Change
 from graft.engine.graph import PlanGraph, plan_graph
 from graft.engine.journal import Journal
-from graft.engine.records import Run, Scope, Step, decode_record, run_key
+from graft.engine.records import NONE, PARAMS, Run, Scope, Step, decode_record, run_key, value_key
 from graft.plan import decode
 
 MAX_HEADS: Final = 4096
@@ -140,6 +140,12 @@ class Shelf:
         data = self._stored("runs", run_key(no))
         run = None if data is None else decode_record("runs", data)
         return run if isinstance(run, Run) else None
+
+    def params(self, run: int) -> bytes:
+        """Return the params of a run as they are stored."""
+        key = value_key(run, 0, NONE, PARAMS)
+        pending = (value for table, written, value in reversed(self._writes()) if written == key and table == "values")
+        return next(pending, None) or self._stored("values", key) or b"{}"
 
     def plan(self, hash: str) -> PlanGraph:
         """Read a plan that is pinned, and that a drain has evicted or a restart has not loaded."""

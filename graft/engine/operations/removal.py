@@ -12,7 +12,7 @@ from graft.engine import notices
 from graft.engine.commands import DropPlans, RemoveRuns, SweepRun
 from graft.engine.effects import RunRemoved
 from graft.engine.records import ALIASED, ANOMALY, ANSWER, QUESTION, REMOVED, FlowRetention, Run, id_key, run_key
-from graft.engine.registries import aliases, carried_files
+from graft.engine.registries import aliases, carried_files, trigger_slots
 from graft.engine.registries.triggers import pinned_runs
 from graft.engine.scheduler import pools
 from graft.engine.state import State
@@ -54,6 +54,7 @@ def _remove(s: State, run: Run) -> None:
     s.write("live", run_key(run.no), REMOVED)
     aliases.release(s, run)
     carried_files.unlist(s, run)
+    trigger_slots.run_removed(s, run)
     notices.dismiss(s, run, s.index)
     s.delete(run)
     s.evict_run(run.no)

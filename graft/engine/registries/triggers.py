@@ -19,12 +19,14 @@ from msgspec.structs import replace
 
 from graft.engine.commands import FireTrigger, ReportTrigger, StartRun, UpdateReceipts
 from graft.engine.records import Completion, Run, Trigger, TriggerFiring, id_key
-from graft.engine.replay_rules import FIRING_EVICTION_RULES, STRICT_RULES
+from graft.engine.replay_rules import FIRING_EVICTION_RULES, PARTIAL_TRIGGER_RULES, STRICT_RULES
 from graft.engine.state import State
 from graft.engine.suspects import PAUSED, retain_pause
 from graft.namespaces import namespace_of, unqualified
+from graft.plan import Plan
 from graft.plan.apps import declared_schedules, missing_flow_slot, release_of, split_slot_kind, trigger_entry
 from graft.plan.deployment import decode_trigger
+from graft.plan.partial_runs import is_partial
 
 MAX_PAST: Final = 20  # firings remembered per trigger
 MAX_TEXT_LENGTH: Final = 500
@@ -65,12 +67,18 @@ def declare(s: State, flow: str, rules: Iterable[bytes]) -> None:
             s.add(Trigger(name=name, flow=flow, problem=pause))
         trigger = s.triggers[name]
         s.edit(trigger)
-        trigger.rule, trigger.problem = rule, PAUSED if trigger.problem == PAUSED else ""
+        if decode_trigger(rule).kind != "join":
+            trigger.slots = b""
+            trigger.unfilled_below = 0
+        elif not trigger.slots or _source(rule) != _source(trigger.rule):
+            trigger.slots = id_key(f"slots {name} {s.index}")
+            trigger.unfilled_below = s.meta.next_run if s.meta.next_run > 1 else 0
+        trigger.rule = rule
+        trigger.problem = PAUSED if trigger.problem == PAUSED else ""
 
 
-def _source(rule: bytes) -> tuple[str, str]:
-    declared = decode_trigger(rule)
-    return declared.kind, declared.source
+def _source(rule: bytes) -> tuple[object, ...]:
+    return decode_trigger(rule).subject
 
 
 def names_of(s: State, *kinds: str) -> set[str]:
@@ -99,32 +107,65 @@ def is_undeclared(s: State, flow: str, name: str) -> bool:
 
 
 def pending(s: State, trigger: str) -> list[Completion]:
-    """Return the completions that a trigger has yet to handle, oldest first."""
+    """Return the completions that a trigger has yet to handle, oldest first. Some may be blocked."""
     completions = [completion for completion in s.completions.values() if completion.trigger == trigger]
     return sorted(completions, key=lambda completion: (completion.index, completion.name))
 
 
+def has_work(s: State) -> bool:
+    """Return whether the leader has events to handle or slots to fill."""
+    has_events = not all(completion.is_blocked for completion in s.completions.values())
+    return has_events or any(trigger.unfilled_below for trigger in s.triggers.values())
+
+
 def pinned_runs(s: State) -> dict[int, str]:
     """Return the numbers of the runs that cannot be removed yet, each with a trigger that needs it."""
-    return {completion.run: completion.trigger for completion in s.completions.values()}
+    return {run: event.trigger for event in s.completions.values() for run in event.inputs or (event.run,)}
+
+
+def plan_of(s: State, run: Run) -> Plan:
+    """Return the plan of a run, which need not be in memory."""
+    if run.plan not in s.plans:
+        s.plans[run.plan] = s.shelf.plan(run.plan)
+    return s.plans[run.plan].plan
+
+
+def followers(s: State, run: Run) -> list[Trigger]:
+    """Return the triggers that follow a run's flow, unless the run is a hook or only a part of that flow."""
+    found = [
+        trigger
+        for name, trigger in sorted(s.triggers.items())
+        if unqualified(run.name) in decode_trigger(trigger.rule).flows and namespace_of(name) == namespace_of(run.id)
+    ]
+    return [] if not found or run.caller or _is_partial(s, run) else found
+
+
+def _is_partial(s: State, run: Run) -> bool:
+    if s.meta.rules < PARTIAL_TRIGGER_RULES or run.schedule:
+        return False
+    # A whole flow could declare the same outputs that `--only` gives a plan.
+    deployment = s.deployments.get(run.name)
+    is_deployed = deployment is not None and any(version.plan == run.plan for version in deployment.versions)
+    return not is_deployed and is_partial(plan_of(s, run))
 
 
 def run_finished(s: State, run: Run) -> None:
-    """Queue an event for each trigger that follows the run's flow, unless that would close a loop."""
-    if run.caller:
-        return
+    """Queue an event for each trigger that follows only the run's flow. Joins have no `statuses`."""
+    for trigger in followers(s, run):
+        if run.status in decode_trigger(trigger.rule).statuses and not run.no_triggers:
+            queue_event(s, trigger, run)
+
+
+def queue_event(s: State, trigger: Trigger, run: Run) -> Completion | None:
+    """Queue the end of a run for a trigger, unless that would close a loop."""
     chain = (*run.upstream, run.name)
-    for name, trigger in sorted(s.triggers.items()):
-        declared = decode_trigger(trigger.rule)
-        if namespace_of(name) != namespace_of(run.id):
-            continue
-        if (declared.kind, declared.source) != ("flow", unqualified(run.name)) or run.status not in declared.statuses:
-            continue
-        if trigger.flow in chain:
-            _record(s, trigger, run.id, IGNORED, "", f"trigger loop: {' -> '.join((*chain, trigger.flow))}")
-            continue
-        event = f"{name} {run.no} {run.generation}"
-        s.add(Completion(event, name, s.index, run.no, run.generation, run.status, run.reason, chain))
+    if trigger.flow in chain:
+        record(s, trigger, run.id, IGNORED, "", f"trigger loop: {' -> '.join((*chain, trigger.flow))}")
+        return None
+    event = f"{trigger.name} {run.no} {run.generation}"
+    completion = Completion(event, trigger.name, s.index, run.no, run.generation, run.status, run.reason, chain)
+    s.add(completion)
+    return completion
 
 
 def fire(s: State, command: FireTrigger, start: Callable[[StartRun, None, bool], str | None]) -> str | None:
@@ -136,7 +177,7 @@ def fire(s: State, command: FireTrigger, start: Callable[[StartRun, None, bool],
     if (version.number, version.plan) != (command.version, command.plan):
         return CHANGED
     receipt, run_key = keys_of(command)
-    follows_flow = decode_trigger(trigger.rule).kind == "flow"
+    follows_flow = bool(decode_trigger(trigger.rule).flows)
     completion = s.completions.get(command.event) if follows_flow else None
     if (completion is None) if follows_flow else (s.known_ids.get(receipt) or s.known_ids.get(run_key)):
         return DUPLICATE
@@ -153,7 +194,7 @@ def fire(s: State, command: FireTrigger, start: Callable[[StartRun, None, bool],
         s.delete(completion)
     elif command.outcome != FAILED and command.event:
         s.claim_id(receipt, _receipt_value(s, has_run=command.outcome == STARTED))
-    _record(s, trigger, command.label, command.outcome, command.run_id, command.reason)
+    record(s, trigger, command.label, command.outcome, command.run_id, command.reason)
     return None
 
 
@@ -167,7 +208,7 @@ def read_receipt(data: bytes) -> tuple[int, bool]:
     return wall, bool(has_run)
 
 
-def _record(s: State, trigger: Trigger, label: str, outcome: str, run_id: str, reason: str) -> None:
+def record(s: State, trigger: Trigger, label: str, outcome: str, run_id: str, reason: str) -> None:
     s.edit(trigger)
     firing = TriggerFiring(s.meta.clock, label[:MAX_TEXT_LENGTH], outcome, run_id, reason[:MAX_TEXT_LENGTH])
     past = [*trigger.past, firing]

@@ -18,7 +18,7 @@ from graft.engine.commands import StartRun
 from graft.engine.graph import PlanGraph
 from graft.engine.operations import pause
 from graft.engine.records import FROM_START, NONE, Run, Step, coalesce_key, id_key, run_key, schedule_key
-from graft.engine.registries import aliases, quotas
+from graft.engine.registries import aliases, quotas, trigger_slots
 from graft.engine.replay_rules import CALL_KEY_RULES
 from graft.engine.scheduler import coalescing, concurrency, fairness, gates, idle_gates, rate_grants, shared_pools
 from graft.engine.scheduler.concurrency import PROCEED, WAIT
@@ -201,6 +201,8 @@ def check_reopen(s: State, run: Run, from_step: tuple[int, int] | None = None) -
     """
     if rejection := quotas.check_start(s, run.name) or aliases.check_reopen(s, run):
         return rejection
+    if overlap := trigger_slots.check_reopen(s, run):
+        return f"{overlap}: {KEY_HELD}"
     owners = [(key, run_owner(run.no)) for key in run.keys]
     reopened = [step for step in s.steps_of_run(run.no) if step.status != "succeeded"]
     if from_step is not None and from_step != FROM_START and s.meta.rules >= CALL_KEY_RULES:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import Final
 from urllib.parse import quote
 
 from graft.api.deployments import (
@@ -11,11 +13,13 @@ from graft.api.deployments import (
     DeploymentSummary,
     DeploymentView,
     FiringView,
+    MatchedValueView,
     TriggerView,
     VersionView,
 )
 from graft.engine.driver.state.view import StateView, missing_error
 from graft.engine.records import Completion, DeployedVersion, Deployment, Trigger, decode_record
+from graft.engine.registries.trigger_slots import DONE, OPEN, TIMED, TRIGGERED, decode_value, index_prefix
 from graft.errors import UnknownFlow
 from graft.namespaces import belongs_to, namespace_of, unqualified
 from graft.plan import Plan
@@ -23,6 +27,9 @@ from graft.plan.apps import split_app_base
 from graft.plan.deployment import RunRetention, decode_schedule, decode_trigger
 from graft.statuses import TRIGGER_WAIT
 from graft.utilities.suggestions import most_similar
+
+MAX_OPEN_VALUES: Final = 100
+MAX_DONE_VALUES: Final = 20
 
 
 def trigger_views(view: StateView, flow: str, rules: Iterable[bytes]) -> tuple[TriggerView, ...]:
@@ -32,7 +39,7 @@ def trigger_views(view: StateView, flow: str, rules: Iterable[bytes]) -> tuple[T
     triggers = [record for record in records if isinstance(record, Trigger)]
     follows_flow = any(decode_trigger(trigger.rule).kind == "flow" for trigger in triggers)
     pending = _pending_counts(view) if follows_flow else Counter()
-    return tuple(_describe(trigger, pending[trigger.name]) for trigger in triggers)
+    return tuple(_describe(view, trigger, pending[trigger.name]) for trigger in triggers)
 
 
 def _pending_counts(view: StateView) -> Counter[str]:
@@ -40,20 +47,36 @@ def _pending_counts(view: StateView) -> Counter[str]:
     return Counter(record.trigger for record in records if isinstance(record, Completion))
 
 
-def _describe(trigger: Trigger, pending: int) -> TriggerView:
+def _describe(view: StateView, trigger: Trigger, pending: int) -> TriggerView:
     declared = decode_trigger(trigger.rule)
     path = f"/api/v1/flows/{quote(trigger.flow, safe='')}/triggers/{declared.name}"
     is_waiting = trigger.problem.startswith(TRIGGER_WAIT)
+    waiting = trigger.problem.removeprefix(TRIGGER_WAIT) if is_waiting else ""
     return TriggerView(
         name=declared.name,
         kind=declared.kind,
         description=declared.describe(),
         url_path=path if declared.kind == "webhook" else "",
         problem="" if is_waiting else trigger.problem,
-        waiting=trigger.problem.removeprefix(TRIGGER_WAIT) if is_waiting else "",
+        waiting="the stored runs have yet to be read" if trigger.unfilled_below else waiting,
         pending=pending,
         firings=tuple(FiringView(*firing) for firing in reversed(trigger.past)),
+        values=tuple(_matched_values(view, trigger.slots)) if trigger.slots else (),
     )
+
+
+def _matched_values(view: StateView, slots: bytes) -> Iterator[MatchedValueView]:
+    def latest(limit: int, *indexes: bytes) -> list[bytes]:
+        scans = (view.index(index_prefix(slots, index), reverse=True) for index in indexes)
+        return sorted((row for scan in scans for row in islice(scan, limit)), reverse=True)[:limit]
+
+    for row in latest(MAX_OPEN_VALUES, OPEN, TIMED) + latest(MAX_DONE_VALUES, DONE):
+        if (data := view.get("keys", row[8:])) is None:
+            continue  # Another process has just removed it.
+        value = decode_value(data)
+        slot = value.slots[TRIGGERED] if value.status == "done" else value.failure
+        run = None if slot is None else view.run(slot.run)
+        yield MatchedValueView(value.label, value.status, tuple(value.missing), "" if run is None else run.id)
 
 
 def deployment_summary(view: StateView, deployment: Deployment, dynamic_schedules: int = 0) -> DeploymentSummary:

@@ -8,17 +8,13 @@ from contextlib import aclosing, suppress
 from typing import Final
 
 import trio
+from msgspec.structs import replace
 
-from graft.engine.driver.state.reason_formatting import plain_reason
-from graft.engine.records import Completion
-from graft.engine.registries.triggers import IGNORED, pending
-from graft.engine.suspects import is_suspect
+from graft.engine.registries.triggers import pending
 from graft.errors import GraftError, Rejected, RunConflict
-from graft.namespaces import unqualified
-from graft.plan.spilled import with_json_forms
-from graft.plan.tags import escape_input
+from graft.service.triggers.completions import completion_event, next_fill
 from graft.service.triggers.files import FileSource
-from graft.service.triggers.firing import ActiveTrigger, Event, Firing
+from graft.service.triggers.firing import ActiveTrigger, Event
 from graft.statuses import TRIGGER_WAIT
 
 log = logging.getLogger("graft.server")
@@ -38,27 +34,19 @@ class CompletionSource:
         """Do nothing, since the engine has dequeued the event."""
 
     async def events(self) -> AsyncGenerator[Event]:
+        await self._fill_slots()
         for completion in pending(self._host.engine.state, self._name):
             await trio.lowlevel.checkpoint()
-            if completion.name in self._host.engine.state.completions:
-                yield self._event(completion)
+            if completion.name in self._host.engine.state.completions and not completion.is_blocked:
+                yield completion_event(self._host.values, self._host.engine.state, completion)
 
-    def _event(self, completion: Completion) -> Event:
-        values, has_outputs = self._host.values, completion.status == "succeeded"
-        run = values.run(completion.run)
-        if has_outputs and run.generation != completion.generation:
-            reason = "the run was reopened before the trigger could read its outputs"
-            return Event(completion.name, unqualified(run.id), {}, Firing(IGNORED, reason=reason))
-        public = {param.name for param in values.plan(run.no).plan.root.params if not param.secret}
-        params = with_json_forms(values.params(run.no, 0))
-        data = {
-            "run_id": run.id,
-            "status": completion.status,
-            "reason": plain_reason(completion.reason),
-            "params": escape_input({name: value for name, value in params.items() if name in public}),
-            "outputs": values.outputs(run.no) if has_outputs else {},
-        }
-        return Event(completion.name, unqualified(run.id), data, may_repeat=is_suspect(self._host.engine.state, run))
+    async def _fill_slots(self) -> None:
+        """Fill the slots of a new join from the stored runs, newest first, using at most half of the leader's time."""
+        host = self._host
+        while (trigger := host.engine.state.triggers.get(self._name)) is not None and trigger.unfilled_below:
+            started_at = trio.current_time()
+            await host.propose(replace(next_fill(host.view, trigger), **host.stamp()))
+            await trio.sleep(trio.current_time() - started_at)
 
 
 async def watch(trigger: ActiveTrigger, scope: trio.CancelScope) -> None:

@@ -13,7 +13,7 @@ from graft.engine.registries.triggers import RECEIPTS, names_of, receipt_prefix
 from graft.errors import Rejected
 from graft.service.triggers.firing import EXPIRY_INTERVAL_SECONDS, ActiveTrigger, expire_receipts
 
-POLLED_KINDS: Final = ("file", "flow")
+POLLED_KINDS: Final = ("file", "flow", "join")
 CHECK_SECONDS: Final = 1.0
 
 

@@ -22,7 +22,7 @@ from graft.plan.records import without_secrets
 from graft.plan.sim_settings import STATE_VARIABLES, CallResults, FlowInvariant, RunSpec, Simulation, world_name
 from graft.sim.flow.approval_gates import gated_steps
 from graft.sim.flow.cluster import BootstrappedCluster, ClusterSetup, HeapTier, bootstrap_cluster
-from graft.sim.flow.cooperation.supplied import run_key, setup_commands
+from graft.sim.flow.cooperation.supplied import has_joins, run_key, setup_commands
 from graft.sim.flow.coverage import Gap
 from graft.sim.flow.expected_limits import with_expected_limits
 from graft.sim.flow.faults import RunProfile, draw_faults
@@ -105,7 +105,7 @@ def prepare_scenario(
     shapes = dict[object, StepShape]()
     load_program = cache(partial(_load_program, founded, simulation, shapes, program))
     has_calls = any(map(is_async, plan.blocks)) or isinstance(simulation.results, CallResults)
-    program = load_program() if has_calls else None
+    program = load_program() if has_calls or has_joins(simulation) else None
     example_params = frozenset[str]()
     if program is not None and (is_async(plan.root) or plan.root.is_task):
         examples = program.example_params(plan.root)

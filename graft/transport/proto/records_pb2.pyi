@@ -1414,7 +1414,7 @@ class RunRetention(_message.Message):
     def __init__(self, keep: _Optional[int] = ..., age_ms: _Optional[int] = ...) -> None: ...
 
 class TriggerView(_message.Message):
-    __slots__ = ("name", "kind", "description", "url_path", "problem", "pending", "firings", "member", "rejected", "deliveries", "waiting")
+    __slots__ = ("name", "kind", "description", "url_path", "problem", "pending", "firings", "member", "rejected", "deliveries", "waiting", "values")
     NAME_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
     DESCRIPTION_FIELD_NUMBER: _ClassVar[int]
@@ -1426,6 +1426,7 @@ class TriggerView(_message.Message):
     REJECTED_FIELD_NUMBER: _ClassVar[int]
     DELIVERIES_FIELD_NUMBER: _ClassVar[int]
     WAITING_FIELD_NUMBER: _ClassVar[int]
+    VALUES_FIELD_NUMBER: _ClassVar[int]
     name: str
     kind: str
     description: str
@@ -1437,7 +1438,8 @@ class TriggerView(_message.Message):
     rejected: int
     deliveries: _containers.RepeatedCompositeFieldContainer[FiringView]
     waiting: str
-    def __init__(self, name: _Optional[str] = ..., kind: _Optional[str] = ..., description: _Optional[str] = ..., url_path: _Optional[str] = ..., problem: _Optional[str] = ..., pending: _Optional[int] = ..., firings: _Optional[_Iterable[_Union[FiringView, _Mapping]]] = ..., member: _Optional[str] = ..., rejected: _Optional[int] = ..., deliveries: _Optional[_Iterable[_Union[FiringView, _Mapping]]] = ..., waiting: _Optional[str] = ...) -> None: ...
+    values: _containers.RepeatedCompositeFieldContainer[MatchedValueView]
+    def __init__(self, name: _Optional[str] = ..., kind: _Optional[str] = ..., description: _Optional[str] = ..., url_path: _Optional[str] = ..., problem: _Optional[str] = ..., pending: _Optional[int] = ..., firings: _Optional[_Iterable[_Union[FiringView, _Mapping]]] = ..., member: _Optional[str] = ..., rejected: _Optional[int] = ..., deliveries: _Optional[_Iterable[_Union[FiringView, _Mapping]]] = ..., waiting: _Optional[str] = ..., values: _Optional[_Iterable[_Union[MatchedValueView, _Mapping]]] = ...) -> None: ...
 
 class FiringView(_message.Message):
     __slots__ = ("at", "event", "outcome", "run_id", "reason", "repeats")
@@ -1454,6 +1456,18 @@ class FiringView(_message.Message):
     reason: str
     repeats: int
     def __init__(self, at: _Optional[int] = ..., event: _Optional[str] = ..., outcome: _Optional[str] = ..., run_id: _Optional[str] = ..., reason: _Optional[str] = ..., repeats: _Optional[int] = ...) -> None: ...
+
+class MatchedValueView(_message.Message):
+    __slots__ = ("value", "status", "waiting_for", "run_id")
+    VALUE_FIELD_NUMBER: _ClassVar[int]
+    STATUS_FIELD_NUMBER: _ClassVar[int]
+    WAITING_FOR_FIELD_NUMBER: _ClassVar[int]
+    RUN_ID_FIELD_NUMBER: _ClassVar[int]
+    value: str
+    status: str
+    waiting_for: _containers.RepeatedScalarFieldContainer[str]
+    run_id: str
+    def __init__(self, value: _Optional[str] = ..., status: _Optional[str] = ..., waiting_for: _Optional[_Iterable[str]] = ..., run_id: _Optional[str] = ...) -> None: ...
 
 class AppView(_message.Message):
     __slots__ = ("name", "releases", "current", "current_since", "vacant_since")

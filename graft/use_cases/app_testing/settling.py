@@ -15,6 +15,7 @@ import trio
 from graft.api.runs import APP_KINDS, BLOCKING_KINDS, InboxItem, RunSummary, RunView
 from graft.engine.backlog import rows
 from graft.engine.driver.observer import MemberObserver
+from graft.engine.registries.triggers import has_work
 from graft.namespaces import unqualified
 from graft.service.maintenance.retention import Pruner
 from graft.statuses import BAD, BETWEEN_ITERATIONS, CHECK_DELAYED, DEADLINE
@@ -72,7 +73,7 @@ class Settler(MemberObserver):
 
     def _is_busy(self) -> bool:
         state = self._host.engine.state
-        if any(state.attempts.values()) or state.meta.is_behind or state.completions:
+        if any(state.attempts.values()) or state.meta.is_behind or has_work(state):
             return True
         if self._orchestrator.has_more or self._orchestrator.backlog.is_moving:
             return True

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -61,7 +62,10 @@ class Backfill:
         schedule: DeclaredSchedule,
         rerun: Rerun | None,
         generations: dict[str, int],
+        *,
+        no_triggers: bool = False,
     ) -> None:
+        self._no_triggers = no_triggers
         self._engine, self._compiled, self._schedule = engine, compiled, schedule
         self._rerun = rerun
         self._generations = generations  # in which each run was first found finished, or else 0
@@ -105,9 +109,8 @@ class Backfill:
         if existing is None:
             plan = self._compiled.plan
             name, retention = self._schedule.name, self._compiled.retention
-            await self._engine.start_run(
-                Start(plan, params, base, run_id, schedule=name, moment=time, retention=retention)
-            )
+            start = Start(plan, params, base, run_id, schedule=name, moment=time, retention=retention)
+            await self._engine.start_run(evolve(start, no_triggers=self._no_triggers))
         elif existing.status not in FINAL and existing.is_interrupted:
             await self._engine.submit(Resume(run_id))
         elif self._rerun is not None and self._rerun.selects(existing) and is_unchanged:
@@ -145,6 +148,19 @@ class Backfill:
         view = await self._engine.get(run_id, brief=True)
         parts = [part for error in fatal_errors(view)[:1] for part in (error.node, error_title(error))]
         return ": ".join(filter(None, (*parts, plain_text(view.error_line))))
+
+    async def count_triggered(self, times: Sequence[int]) -> Counter[str]:
+        """Return how many runs of each deployed flow this backfill's runs can trigger at most, and directly."""
+        triggers = Counter[str]()
+        for flow in await self._engine.deployments():
+            declared = (await self._engine.deployment(flow.name)).content.triggers if flow.trigger_count else ()
+            triggers.update(flow.name for trigger in declared if self._compiled.plan.name in trigger.flows)
+        triggered = Counter[str]()
+        for time in times if triggers else ():
+            _, run = await self.find(time)
+            if run is None or run.status not in FINAL or (self._rerun is not None and self._rerun.selects(run)):
+                triggered += triggers
+        return triggered
 
     async def find(self, timestamp: int) -> tuple[str, RunSummary | None]:
         run_id = scheduled_run_id(self._schedule.name, timestamp)

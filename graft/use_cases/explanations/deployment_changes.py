@@ -167,11 +167,11 @@ def replacement_warnings(current: DeploymentView, new: Deploy) -> Iterator[str]:
     added = [trigger for name, trigger in after.items() if name not in before]
     for view in current.triggers:
         old, successor = before[view.name], after.get(view.name)
-        if successor is not None and (successor.kind, successor.source) == (old.kind, old.source):
+        if successor is not None and successor.subject == old.subject:
             continue
         if view.pending:
             yield f"the trigger `{old.name}` is removed or changed, which discards its pending events ({view.pending})"
-        for name in (trigger.name for trigger in added if (trigger.kind, trigger.source) == (old.kind, old.source)):
+        for name in (trigger.name for trigger in added if trigger.subject == old.subject):
             if old.kind == "webhook":
                 yield f"the webhook `{name}` does not know the delivery ids of `{old.name}`, and has another path"
             elif old.kind == "file" and successor is not None:

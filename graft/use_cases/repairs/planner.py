@@ -294,7 +294,8 @@ def _with_stale_steps(upgrade: Upgrade, stale: StaleSteps) -> Upgrade:
 
 
 def _as_upgrade(retry: Retry, version: Deploy, keep: Sequence[str]) -> Upgrade:
-    return Upgrade(retry.run_id, version.plan, version.base, keep, retry.reason, None, retry.path, retry.force)
+    upgrade = Upgrade(retry.run_id, version.plan, version.base, keep, retry.reason, None, retry.path, retry.force)
+    return evolve(upgrade, no_triggers=retry.no_triggers)
 
 
 def _parked_at(run: RunView, path: str | None) -> list[StepView]:

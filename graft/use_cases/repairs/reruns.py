@@ -30,6 +30,7 @@ class Rerun:
     planner: Planner
     force: bool = False
     digests: Mapping[str, str] = Factory(dict)
+    no_triggers: bool = False
 
     def selects(self, run: RunSummary) -> bool:
         return run.status in FINAL and (self.mode == "all" or run.status != "succeeded")
@@ -37,7 +38,7 @@ class Rerun:
     async def plan(self, reader: RunReader, run: RunSummary) -> RepairPlan:
         """Return the plan for a run. Raises UsageError if that would be refused, or the run has moved on."""
         path = ALL_STEPS if self.mode == "all" else None
-        retry = Retry(run.run_id, path, "backfill", self.force, generation=run.generation)
+        retry = Retry(run.run_id, path, "backfill", self.force, generation=run.generation, no_triggers=self.no_triggers)
         plan = await self.planner.plan(reader, retry, self.version)
         plan.check(self.digests.get(run.run_id, ""))
         return plan

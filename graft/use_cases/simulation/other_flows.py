@@ -50,7 +50,7 @@ def with_other_flows(simulation: Simulation) -> Simulation:
             raise
         except UsageError as error:
             raise UsageError(f"the flow {reference} in [sim]: {error.message}", hint=error.hint) from None
-        flows[reference] = OtherFlow(compiled.plan, compiled.simulation)
+        flows[reference] = OtherFlow(compiled.plan, compiled.simulation, compiled.triggers)
     if simulation.has_real_steps:
         _check_services(simulation, flows)
     return evolve(simulation, flows=flows)

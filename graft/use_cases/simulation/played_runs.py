@@ -629,7 +629,7 @@ def _with_supplied(simulation: Simulation, options: PlayOptions, program: Progra
         else:
             key = str(flow)
             compiled = compile_other_flow(key)
-        flows[key] = OtherFlow(compiled.plan, compiled.simulation)
+        flows[key] = OtherFlow(compiled.plan, compiled.simulation, compiled.triggers)
         return key
 
     if options.others is not None:

@@ -243,3 +243,27 @@ def test_removing_a_schedule_says_how_to_cancel_its_waiting_runs(graft: Graft, w
         assert graft(*shlex.split(advice[1]), "--yes").code == 0
         runs = map(json.loads, graft("runs", "--json", *at).out.splitlines())
         assert [run["status"] == "cancelled" for run in runs] == [True, True, False]
+
+
+def test_backfill_counts_the_runs_that_it_may_trigger_and_can_mute_them(graft: Graft, write: Any) -> None:
+    write("flow.toml", FLOW)
+    write("join.toml", 'name = "total"\nnodes.a.value = 1\ntriggers = [{ flow = ["report"], match = ["day"] }]')
+    graft("deploy", "join.toml")
+    backfill = ("backfill", "flow.toml", "--from", "2026-03-03", "--to", "2026-03-04")
+
+    def statuses() -> list[str]:
+        [trigger] = json.loads(graft("flows", "show", "total", "--json").out)["triggers"]
+        return [value["status"] for value in trigger["values"]]
+
+    assert "this may trigger 2 runs of total; --no-triggers" in graft(*backfill, "--plan").err
+    assert "may trigger" not in graft(*backfill, "--no-triggers").err
+    assert statuses() == ["done", "done"]
+    assert "may trigger" not in graft(*backfill).err
+    graft(*backfill, "--rerun", "all", "--no-triggers")
+    assert statuses() == ["done", "done"]
+    Path("flow.toml").write_text(Path("flow.toml").read_text().replace("tee -a days", "tee -a other"))
+    graft(*backfill, "--rerun", "all", "--no-triggers")
+    assert statuses() == ["done", "done"]
+    assert Path("other").read_text().split() == ["2026-03-03", "2026-03-04"]
+    assert "this may trigger 2 runs of total" in graft(*backfill, "--rerun", "all").err
+    assert statuses() == ["pending", "pending"]

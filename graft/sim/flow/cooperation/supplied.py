@@ -7,12 +7,13 @@ from collections.abc import Callable, Iterator
 
 import msgspec
 
-from graft.api.validation import parse_params, validate_run_id
+from graft.api.validation import check_matched_params, parse_params, validate_run_id
 from graft.engine.commands import Command, DeployFlow, RegisterPlan, StartRun
 from graft.engine.driver.state.evaluation import redact_key, with_rate
 from graft.errors import InvalidParams, UsageError
 from graft.expressions import evaluate
 from graft.plan import Plan, encode, plan_hash
+from graft.plan.deployment import encode_trigger
 from graft.plan.sim_settings import OtherFlow, OtherRunSpec, Simulation
 
 
@@ -32,6 +33,10 @@ def simulated_base(simulation: Simulation, flow: OtherFlow) -> str:
     return os.path.join("/", os.path.relpath(flow.simulation.base, simulation.base)).removesuffix(".")
 
 
+def has_joins(simulation: Simulation) -> bool:
+    return any(flow.joins for reference, flow in simulation.flows.items() if reference in (simulation.deployed or ()))
+
+
 def setup_commands(simulation: Simulation, adapt: Callable[[OtherFlow], Plan]) -> Iterator[Command]:
     """Yield the commands that precede the main runs. Raises UsageError."""
     plans = {reference: adapt(flow) for reference, flow in simulation.flows.items()}
@@ -39,7 +44,10 @@ def setup_commands(simulation: Simulation, adapt: Callable[[OtherFlow], Plan]) -
     for plan in plans.values():
         yield RegisterPlan(encode(plan))
     for reference in simulation.deployed or ():
-        yield DeployFlow(plan_hash(plans[reference]), base=bases[reference])
+        joins = simulation.flows[reference].joins
+        for flow in simulation.flows.values():
+            check_matched_params(joins, flow.plan)
+        yield DeployFlow(plan_hash(plans[reference]), base=bases[reference], triggers=tuple(map(encode_trigger, joins)))
 
     names = set[tuple[str, str]]()
     for number, run in enumerate(simulation.others or (), 1):

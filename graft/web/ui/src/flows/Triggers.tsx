@@ -8,7 +8,7 @@ import { runUrl } from "../lib/urls";
 import type { Flow } from "./queries";
 import "./triggers.css";
 
-const TONES: Record<string, Tone> = { started: "success", failed: "danger", rejected: "danger" };
+const TONES: Record<string, Tone> = { started: "success", done: "success", failed: "danger", rejected: "danger" };
 
 const COLUMNS: Column<Schemas["FiringView"]>[] = [
   {
@@ -42,6 +42,29 @@ const COLUMNS: Column<Schemas["FiringView"]>[] = [
   { title: "Time", className: "end muted", cell: ({ at }) => <Time at={at} /> },
 ];
 
+const VALUE_COLUMNS: Column<Schemas["MatchedValueView"]>[] = [
+  {
+    title: "Status",
+    className: "narrow",
+    cell: ({ status }) => <Badge tone={TONES[status]}>{humanize(status)}</Badge>,
+  },
+  {
+    title: "Value",
+    className: "trigger-event",
+    cell: ({ value, status, waiting_for, run_id }) => (
+      <>
+        {value && <code>{value}</code>}
+        {status === "waiting" && <div className="muted">Waiting for {waiting_for.join(", ")}</div>}
+        {run_id && (
+          <Link className="name" to={runUrl(run_id)}>
+            {run_id}
+          </Link>
+        )}
+      </>
+    ),
+  },
+];
+
 function Rejections({ trigger: { member, rejected } }: { trigger: Schemas["TriggerView"] }) {
   return (
     <>
@@ -67,6 +90,9 @@ function Trigger({ trigger }: { trigger: Schemas["TriggerView"] }) {
           }}
         />
       </div>
+      {trigger.values.length > 0 && (
+        <Table label="Matched values" rows={trigger.values} rowKey={(_, index) => index} columns={VALUE_COLUMNS} />
+      )}
       {events.length > 0 && (
         <Table label="Recent events" rows={events} rowKey={(_, index) => index} columns={COLUMNS} />
       )}
