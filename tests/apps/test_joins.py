@@ -39,14 +39,14 @@ async def report(day: date, rows: int) -> None:
 
 def test_late_data_waits_for_the_running_report_in_virtual_time():
     with pipeline.testing():
-        graft.start(orders(DAY, 1))
-        graft.start(clicks(DAY))
+        graft.start(orders, {"day": DAY, "rows": 1})
+        graft.start(clicks, {"day": DAY.isoformat()})
         pipeline.advance("59m")
         assert reported == []
         pipeline.advance("2m")
         assert reported == [(DAY, 1)]
         for rows in (2, 3):
-            graft.run(orders(DAY, rows))
+            graft.run(orders, {"day": DAY, "rows": rows})
         pipeline.settle()
         assert reported == [(DAY, 1)]
         pipeline.advance("3h")
