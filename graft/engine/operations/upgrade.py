@@ -52,10 +52,10 @@ def upgrade(s: State, run: Run, command: UpgradeRun) -> str | None:
             return conflict
         answers.drop_early(s, run, analysis.invalidates)
         _install_plan(s, run, command)
-        run.no_triggers = command.no_triggers
         reopen.next_generation(
             s, run, command.note, command.from_step, analysis.change, command.stale, has_new_code=True
         )
+        run.no_triggers = command.no_triggers
         return None
     if run.status != "queued":
         _upgrade_live(s, run, command, analysis)
