@@ -75,8 +75,8 @@ export function Releases({ app }: { app: App }) {
       />
       {app.releases.some((release) => release.parked_runs) && (
         <p className="apps-note muted small">
-          A run parks if its release cannot continue it. Ship a fix or roll back: it is tried again as soon as a worker
-          of another release connects.
+          A run parks if its release cannot continue it. It is tried again as soon as a worker of another release
+          connects. The inbox says what each one needs.
         </p>
       )}
     </Card>

@@ -1,5 +1,6 @@
 import { useQuery } from "@tanstack/react-query";
 import { api, type Schemas, unwrap } from "../api/client";
+import { isOutage } from "../api/errors";
 import { LIVE, queryClient } from "../api/queries";
 
 export type App = Schemas["AppView"];
@@ -23,14 +24,15 @@ export const useApp = (name: string) => useApps({ enabled: !!name }).data?.find(
 
 /** Return whether the namespace has an app. Every page calls this, so a failure is not reported as an outage. */
 export function useHasApps() {
-  const query = useQuery<boolean>({
+  const query = useQuery<boolean | null>({
     queryKey: ["has-apps"],
     staleTime: ({ state }) => (state.data ? "static" : 0),
-    refetchInterval: ({ state }) => !state.data && FIRST_APP_POLL_MS,
-    async queryFn() {
-      const apps = await fetchApps().catch(() => []);
-      return apps.length > 0;
-    },
+    refetchInterval: ({ state }) => (state.data === null ? LIVE.refetchInterval : !state.data && FIRST_APP_POLL_MS),
+    queryFn: () =>
+      fetchApps().then(
+        (apps) => apps.length > 0,
+        (error) => (isOutage(error) ? null : false),
+      ),
   });
   return query.data ?? false;
 }

@@ -4,7 +4,7 @@ import { api, type Schemas, unwrap } from "../api/client";
 import { LIVE } from "../api/queries";
 import { Async, Badge, Card, type Column, Empty, Notice, Page, Stats, Table } from "../components";
 import { useQueues } from "../flows/queries";
-import { QueueTable } from "../flows/Queues";
+import { QueueTable, total } from "../flows/Queues";
 import { formatBytes, formatCost, formatCount, humanize } from "../lib/format";
 import { Regions } from "./Regions";
 import { Resources } from "./Resources";
@@ -72,7 +72,15 @@ const EXECUTORS: Column<Schemas["ClusterExecutor"]>[] = [
   { title: "Available on", cell: ({ members }) => members.join(", ") || <Badge tone="danger">No live member</Badge> },
 ];
 
-function Members({ status, members }: { status: Schemas["ClusterHealth"]; members: Member[] }) {
+function Members({
+  status,
+  members,
+  queued,
+}: {
+  status: Schemas["ClusterHealth"];
+  members: Member[];
+  queued?: number;
+}) {
   return (
     <>
       {status.warnings.map((warning) => (
@@ -84,7 +92,7 @@ function Members({ status, members }: { status: Schemas["ClusterHealth"]; member
         items={[
           { label: "Leader", value: status.leader },
           { label: "Active runs", value: formatCount(status.live_runs) },
-          { label: "Queued steps", value: formatCount(status.queued_steps) },
+          { label: "Queued runs", value: queued },
           { label: "Store size", value: formatBytes(status.store_used_bytes) },
         ]}
       />
@@ -112,7 +120,8 @@ export function ClusterPage() {
   const known = query.data?.status;
   const status = known && isStale ? { ...known, leader: null } : known;
   // Like the resources, the queues cannot be read without a quorum.
-  const queues = useQueues({ enabled: !!query.data?.resources })?.filter((queue) => queue.queued) ?? [];
+  const queues = useQueues({ enabled: !!query.data?.resources })?.filter((queue) => queue.queued);
+  const queued = queues && query.data?.resources ? total(queues, (queue) => queue.queued) : undefined;
   return (
     <Page
       title="Cluster"
@@ -132,8 +141,8 @@ export function ClusterPage() {
       <Async query={query}>
         {({ members, resources, executors }) => (
           <>
-            {status && <Members status={status} members={isStale ? members.map(asUnknown) : members} />}
-            {resources && <QueueTable queues={queues} />}
+            {status && <Members status={status} members={isStale ? members.map(asUnknown) : members} queued={queued} />}
+            {resources && <QueueTable queues={queues ?? []} />}
             <Resources resources={resources} />
             {!status && (
               <Card flush>

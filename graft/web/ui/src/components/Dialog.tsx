@@ -2,7 +2,7 @@ import { useMutation } from "@tanstack/react-query";
 import { X } from "lucide-react";
 import { type ReactNode, useEffect, useId, useLayoutEffect, useRef, useState } from "react";
 import { createPortal } from "react-dom";
-import { FormError } from "../api/errors";
+import { FormError, isOutage } from "../api/errors";
 import { Button } from "./Button";
 import { FieldErrors } from "./Field";
 import { Notice } from "./States";
@@ -68,11 +68,18 @@ export function ActionDialog<T>({
 }: ActionProps<T>) {
   /** False while a request will report its own outcome, and once the user has closed the dialog. */
   const isUnanswered = useRef(true);
+  /** True once a request has failed in a way that leaves its effect unknown. */
+  const isInDoubt = useRef(false);
   useEffect(() => {
     const page = location.pathname;
     const unanswered = isUnanswered;
+    const inDoubt = isInDoubt;
     return () => {
-      if (obsolete && unanswered.current && location.pathname === page) toast(obsolete, "warning");
+      if (!obsolete || !unanswered.current || location.pathname !== page) return;
+      toast(
+        inDoubt.current ? "Your request got no response, but may have gone through. See the history." : obsolete,
+        "warning",
+      );
     };
   }, [obsolete]);
   function close() {
@@ -98,6 +105,7 @@ export function ActionDialog<T>({
     },
     onError(error) {
       isUnanswered.current = true;
+      isInDoubt.current ||= isOutage(error);
       // The dialog may be gone, for example because another user answered the approval first.
       if (!form.current) toast(error.message, "danger");
       const fields = error instanceof FormError ? error.fields : NO_FIELDS;

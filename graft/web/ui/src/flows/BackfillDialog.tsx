@@ -48,11 +48,12 @@ export function BackfillDialog({
   const { waiting, repeat } = useRepeatBlocked();
   const limit = useFlow(flow).data?.max_runs_per_key;
   const query = { ...range, rerun, force };
+  const isReversed = !!range.end && range.start > range.end;
   const preview = useQuery({
     queryKey: ["backfill", name, query],
     staleTime: Infinity,
     gcTime: 0,
-    enabled: !!range.start && !!range.end,
+    enabled: !!range.start && !!range.end && !isReversed,
     queryFn: ({ signal }) =>
       unwrap(api.GET("/api/v1/schedules/{name}/backfill", { params: { path: { name }, query }, signal })),
   });
@@ -141,6 +142,7 @@ export function BackfillDialog({
         </Notice>
       )}
       {preview.isLoading && <Loading rows={2} />}
+      {isReversed && <Notice tone="danger">From is later than To.</Notice>}
       {preview.error && <Notice tone="danger">{preview.error.message}</Notice>}
       {preview.data && <Preview {...preview.data} tz={tz || "UTC"} />}
     </ActionDialog>

@@ -1,7 +1,7 @@
 import { keepPreviousData, useQuery } from "@tanstack/react-query";
 import { CalendarClock, History, Pause, Play, SearchX, Trash2 } from "lucide-react";
 import { useState } from "react";
-import { Link, NavigationType, useLocation, useNavigate, useNavigationType, useSearchParams } from "react-router";
+import { Link, NavigationType, useLocation, useNavigate, useNavigationType } from "react-router";
 import { api, type Schemas, unwrap, useIdempotencyKey } from "../api/client";
 import { LIVE } from "../api/queries";
 import {
@@ -20,11 +20,12 @@ import {
   Table,
   Time,
 } from "../components";
-import { formatDuration, formatTime, humanize } from "../lib/format";
+import { formatDuration, formatTime, humanize, plural } from "../lib/format";
 import { displayReason } from "../lib/reasons";
-import { useDebounced, useQueryParam } from "../lib/search";
+import { useDebounced, useQueryParam, useUrlPaging } from "../lib/search";
 import { runUrl } from "../lib/urls";
 import { Pager, SearchInput } from "../run/paging";
+import { useRuns } from "../runs/queries";
 import { BackfillDialog } from "./BackfillDialog";
 import type { Flow } from "./queries";
 
@@ -128,7 +129,23 @@ function RunNowDialog({ name, onClose }: { name: string; onClose: () => void }) 
   );
 }
 
-function DeleteButton({ schedule: { name, waiting_runs: waiting } }: { schedule: Schedule }) {
+function WaitingRuns({ schedule: { name, flow, waiting_runs } }: { schedule: Schedule }) {
+  // A paused run has left the queue of its key, so `waiting_runs` omits it.
+  const paused = useRuns({ name: flow, where: `schedule == '${name}' and paused != ''`, live: true, limit: 1000 });
+  const count = waiting_runs + (paused.data?.items.length ?? 0);
+  const where = `schedule == '${name}' and (queued or paused != '')`;
+  return (
+    count > 0 && (
+      <Notice tone="warning">
+        {plural(count, "waiting run")} will still start, unless you{" "}
+        <Link to={`/runs?${new URLSearchParams({ where })}`}>cancel them</Link>.
+      </Notice>
+    )
+  );
+}
+
+function DeleteButton({ schedule }: { schedule: Schedule }) {
+  const { name } = schedule;
   const remove = () => unwrap(api.DELETE("/api/v1/schedules/{name}", { params: { path: { name } } }));
   return (
     <DialogButton
@@ -145,15 +162,7 @@ function DeleteButton({ schedule: { name, waiting_runs: waiting } }: { schedule:
           onClose={onClose}
         >
           <p>Its runs continue, and a program can create it again.</p>
-          {!!waiting && (
-            <Notice tone="warning">
-              {waiting === 1 ? "1 waiting run" : `${waiting} waiting runs`} will still start, unless you{" "}
-              <Link to={`/runs?${new URLSearchParams({ where: `schedule == '${name}' and queued` })}`}>
-                cancel them
-              </Link>
-              .
-            </Notice>
-          )}
+          <WaitingRuns schedule={schedule} />
         </ActionDialog>
       )}
     />
@@ -215,20 +224,6 @@ function ScheduleCard({ schedule }: { schedule: Schedule }) {
       )}
     </Card>
   );
-}
-
-/** Keep the cursors that lead to the current page in the URL. Setting a filter removes them. */
-function useUrlPaging() {
-  const [params, setParams] = useSearchParams();
-  const cursors = params.getAll("cursor");
-  function setCursors(next: string[]) {
-    setParams([
-      ...[...params].filter(([key]) => key !== "cursor"),
-      ...next.map((cursor): [string, string] => ["cursor", cursor]),
-    ]);
-    scrollTo(0, 0);
-  }
-  return { cursors, cursor: cursors.at(-1), setCursors };
 }
 
 /** A program may create thousands of schedules, so they are read a page at a time. */

@@ -3,6 +3,7 @@ import { Link } from "react-router";
 import type { Schemas } from "../api/client";
 import { Message, Time, type Tone } from "../components";
 import { Linked } from "../lib/links";
+import { awaitsFinalization } from "../lib/reasons";
 import { runUrl } from "../lib/urls";
 import "./inbox.css";
 import { ResponseButtons } from "./ResponseButtons";
@@ -40,7 +41,8 @@ const KINDS: Record<string, [string, Tone, LucideIcon]> = {
 
 function Entry({ item }: { item: Item }) {
   const isParkedFunction = item.kind === "parked" && item.parks_run;
-  const [label, tone, Icon] = KINDS[isParkedFunction ? "function" : item.kind] ?? [item.kind, "neutral", CircleHelp];
+  const isParked = isParkedFunction || (item.parks_run && awaitsFinalization(item.ask));
+  const [label, tone, Icon] = KINDS[isParked ? "function" : item.kind] ?? [item.kind, "neutral", CircleHelp];
   const ask = isParkedFunction ? askOf(item).replace(/^gave up: /, "") : askOf(item);
   // The reason for parking a run starts with its cause. Context and advice follow.
   const [headline, ...details] = item.parks_run ? ask.split("; ") : [ask];

@@ -123,7 +123,7 @@ export function ResolveDialog({ item, onClose }: Props) {
       title={`Did ${path} take effect?`}
       confirm="Resolve"
       success={`Resolved ${path}`}
-      obsolete={noLongerWaiting(path)}
+      obsolete={`${path} has been resolved meanwhile, and may have run again.`}
       disabled={!answer}
       action={resolve}
       onClose={onClose}

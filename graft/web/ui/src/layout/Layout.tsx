@@ -2,7 +2,7 @@ import { useMutation } from "@tanstack/react-query";
 import { LogOut, WifiOff } from "lucide-react";
 import { Suspense, useEffect, useRef } from "react";
 import { Link, Navigate, Outlet, useLocation } from "react-router";
-import { api, unwrap } from "../api/client";
+import { api, type Schemas, unwrap } from "../api/client";
 import { useOutage } from "../api/queries";
 import { useSession } from "../api/session";
 import { useHasApps } from "../apps/queries";
@@ -17,12 +17,17 @@ import { SECTIONS } from "./sections";
 import { Shortcuts } from "./Shortcuts";
 import { ThemeButton } from "./ThemeButton";
 
+function describeAccess({ can_write, roles, namespace, namespaces }: Schemas["Session"]) {
+  if (can_write) return roles.join(", ");
+  return namespaces.includes(namespace) ? "Read-only" : `No role in ${namespace}`;
+}
+
 function Account() {
   const session = useSession().data;
   const signOut = useMutation({
     mutationFn: () => unwrap(api.DELETE("/api/v1/session")),
     onSuccess: () => location.assign(`${PREFIX}/sign-in`),
-    onError: (error) => toast(error.message, "danger"),
+    onError: (error) => toast(`You are still signed in. Try again later: ${error.message}`, "danger"),
   });
   return (
     <div className="account row">
@@ -30,7 +35,7 @@ function Account() {
         <div className="truncate">
           <strong>{session?.user}</strong>
         </div>
-        <div className="muted truncate">{session?.can_write ? session.roles.join(", ") : "Read-only"}</div>
+        <div className="muted truncate">{session && describeAccess(session)}</div>
       </div>
       <Shortcuts />
       <ThemeButton />

@@ -26,12 +26,20 @@ const DATE_TIME = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", time
 
 export const formatTime = (timestamp: number) => withoutBidi(DATE_TIME.format(timestamp));
 
+// The zone's name tells apart the two hours that repeat when daylight saving time ends.
+const ZONED_MINUTE: Intl.DateTimeFormatOptions = {
+  year: "numeric",
+  month: "short",
+  day: "numeric",
+  hour: "numeric",
+  minute: "2-digit",
+  timeZoneName: "short",
+};
+
 /** Format a time as the clocks of a zone show it. A zone that the browser does not know gets the user's own. */
 export function formatTimeIn(timeZone: string, timestamp: number) {
   try {
-    return withoutBidi(
-      new Date(timestamp).toLocaleString(undefined, { dateStyle: "medium", timeStyle: "short", timeZone }),
-    );
+    return withoutBidi(new Date(timestamp).toLocaleString(undefined, { ...ZONED_MINUTE, timeZone }));
   } catch {
     return formatTime(timestamp);
   }
@@ -51,8 +59,8 @@ export function formatCost(cost: number): string {
 export const plural = (count: number, noun: string) => `${formatCount(count)} ${noun}${count === 1 ? "" : "s"}`;
 
 export function formatBytes(bytes: number): string {
-  const power = Math.min(4, Math.floor(Math.log10(Math.max(1, bytes)) / 3));
-  return `${(bytes / 1000 ** power).toFixed(power ? 1 : 0)} ${["B", "kB", "MB", "GB", "TB"][power]}`;
+  const power = Math.min(4, Math.floor(Math.log2(Math.max(1, bytes)) / 10));
+  return `${(bytes / 1024 ** power).toFixed(power ? 1 : 0)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
 }
 
 /** Turn `timed_out` into `Timed out`. */

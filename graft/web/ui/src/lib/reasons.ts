@@ -48,3 +48,6 @@ export const describeWaiting = (waiting: string) =>
   displayReason(waiting).replace(/(?<=^|; )(\S+): ((?:signal|approval): [^;]+)/g, (_, path: string, reason: string) =>
     path.includes("/") ? `${describeReason(reason)} in ${path}` : describeReason(reason),
   );
+
+/** Return whether a step has parked because it needs a later cluster version (`NEEDS_VERSION` in Python). */
+export const awaitsFinalization = (reason: string) => reason.includes("this step needs cluster version ");

@@ -23,3 +23,17 @@ export function useDebounced(text: string) {
   }, [text]);
   return settled;
 }
+
+/** Keep the cursors that lead to the current page in the URL. Setting a filter removes them. */
+export function useUrlPaging() {
+  const [params, setParams] = useSearchParams();
+  const cursors = params.getAll("cursor");
+  function setCursors(next: string[]) {
+    setParams([
+      ...[...params].filter(([key]) => key !== "cursor"),
+      ...next.map((cursor): [string, string] => ["cursor", cursor]),
+    ]);
+    scrollTo(0, 0);
+  }
+  return { cursors, cursor: cursors.at(-1), setCursors };
+}

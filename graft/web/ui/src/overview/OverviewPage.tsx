@@ -119,7 +119,7 @@ function Summary({ overview }: { overview: Schemas["Overview"] }) {
           title="Needs a resume"
           entries={overview.interrupted.map(runEntry)}
           total={overview.interrupted_count}
-          all="/runs?status=interrupted"
+          all={`/runs?${new URLSearchParams({ status: "unfinished", where: "paused == 'interrupted'" })}`}
         />
         <Panel
           title="Broken triggers"

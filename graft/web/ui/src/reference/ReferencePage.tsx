@@ -185,7 +185,7 @@ function Routes({ paths, search }: { paths: OpenApi["paths"]; search: string }) 
 }
 
 function Examples() {
-  const { namespace, accepts_tokens } = useSession().data!;
+  const { namespace, accepts_tokens, data_option, login } = useSession().data!;
   const isDefault = namespace === "default";
   const url = (path: string, prefix = "") =>
     `"${location.origin}${prefix}/api/v1${path}${isDefault ? "" : `?namespace=${namespace}`}"`;
@@ -199,14 +199,17 @@ function Examples() {
         <Code>{`curl ${url("/runs", PREFIX)}`}</Code>
       </>
     );
+  // These override the variables of the user's shell.
+  const options = [`--role author@${namespace}`, `--namespace ${namespace}`, data_option];
   const curl = 'curl -H "Authorization: Bearer $TOKEN"';
   return (
     <>
       <p>
-        Create a token where the <code>graft</code> command reaches these runs. Reading needs the role{" "}
-        <code>viewer</code>, and starting a run needs <code>author</code>.
+        Create a token where the <code>graft</code> command reaches these runs
+        {login.token && ", as an operator of the cluster"}. Reading needs the role <code>viewer</code>, and starting a
+        run needs <code>author</code>.
       </p>
-      <Code>{`TOKEN=$(graft token create api-example --role author${isDefault ? "" : `@${namespace}`})`}</Code>
+      <Code>{`TOKEN=$(graft token create api-example ${options.filter(Boolean).join(" ")})`}</Code>
       <p>
         Start a run of the deployed flow whose name is in <code>$FLOW</code>:
       </p>

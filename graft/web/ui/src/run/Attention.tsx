@@ -1,10 +1,10 @@
 import { keepPreviousData, useQuery } from "@tanstack/react-query";
 import { Link } from "react-router";
-import { api, unwrap } from "../api/client";
+import { api, type Schemas, unwrap } from "../api/client";
 import { Message, Notice } from "../components";
 import { InboxEntries } from "../inbox/InboxEntries";
 import { formatCount } from "../lib/format";
-import { displayReason } from "../lib/reasons";
+import { awaitsFinalization, displayReason } from "../lib/reasons";
 import { BlockedChildren } from "./BlockedChildren";
 import { ErrorSummary } from "./Errors";
 import { liveKey, type Run } from "./resources";
@@ -39,6 +39,9 @@ export function useRunInbox(run: Run) {
   return (enabled && query.data?.items) || [];
 }
 
+/** Return whether an item says what continues its parked run, for which no other release is needed. */
+const hasOwnRemedy = ({ kind, ask }: Schemas["InboxItem"]) => kind === "exception" || awaitsFinalization(ask);
+
 /** Return what continues a parked run. */
 function parkedNotice(run: Run) {
   if (run.app)
@@ -62,7 +65,7 @@ export function Attention({ run }: { run: Run }) {
         <Notice>{`This run is ${displayReason(run.reason).replace(/^is /, "")}.`}</Notice>
       )}
       {notice && <Notice tone="warning">{notice}</Notice>}
-      {run.is_parked && !items.some((item) => item.kind === "exception") && (
+      {run.is_parked && !items.some(hasOwnRemedy) && (
         <Notice tone="warning">
           <Message text={`${parkedNotice(run)} Cancelling it runs its undos, but not the flow's own cleanup.`} />
         </Notice>

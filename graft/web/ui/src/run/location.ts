@@ -11,6 +11,8 @@ interface RunLocation {
   view: string;
   /** The path of the step in the panel, or "". */
   step: string;
+  /** The preferred tab of that panel, or "". */
+  tab: string;
   /** The path of the step at which the graph is rooted, or "". */
   scope: string;
   /** The event as of which the graph and the panel show the run. */
@@ -23,13 +25,14 @@ interface RunLocation {
 const impliedView = (query: URLSearchParams, defaultView: string) =>
   query.has("scope") || query.has("at") ? "graph" : defaultView;
 
-function toUrl(runId: string, { view, step, scope, at, failed }: RunLocation, defaultView: string): string {
+function toUrl(runId: string, { view, step, tab, scope, at, failed }: RunLocation, defaultView: string): string {
   const query = new URLSearchParams();
   let path = step ? stepUrl(runId, step) : runUrl(runId);
   if (view === "graph") {
     if (scope) query.set("scope", scope);
     if (at !== undefined) query.set("at", String(at));
   }
+  if (step && tab) query.set("tab", tab);
   if (view === "steps" && failed) query.set("failed", "1");
   if (view !== impliedView(query, defaultView)) {
     if (step) query.set("view", view);
@@ -47,7 +50,14 @@ export function useRunLocation() {
   const defaultView = viewIds[0] ?? "graph";
   const view = viewIds.find((id) => id === (step ? query.get("view") : rest)) ?? impliedView(query, defaultView);
   const at = view === "graph" && /^\d+$/.test(query.get("at") ?? "") ? Number(query.get("at")) : undefined;
-  const current: RunLocation = { view, step, scope: query.get("scope") ?? "", at, failed: query.has("failed") };
+  const current: RunLocation = {
+    view,
+    step,
+    tab: query.get("tab") ?? "",
+    scope: query.get("scope") ?? "",
+    at,
+    failed: query.has("failed"),
+  };
   const href = (changes: Partial<RunLocation>) => toUrl(runId, { ...current, ...changes }, defaultView);
   const go = (changes: Partial<RunLocation>, replace = false) => void navigate(href(changes), { replace });
   return { runId, ...current, href, go };

@@ -5,7 +5,7 @@ import { SearchBox } from "../components";
 import { useFlows } from "../flows/queries";
 import { humanize } from "../lib/format";
 import { useQueryParam } from "../lib/search";
-import { useErrorTypes } from "./queries";
+import { useErrorTypes, useLatestTenants } from "./queries";
 import { TimeRange } from "./TimeRange";
 
 const STATUSES = [
@@ -58,20 +58,31 @@ function QueueChoice() {
   return <Choice isOptional param="queue" label="Queue" options={names.toSorted()} />;
 }
 
-function TenantFilter({ isInUse }: { isInUse: boolean }) {
+function TenantFilter({ tenants }: { tenants: string[] }) {
   const [tenant, setTenant] = useQueryParam("tenant", { replace: true });
   // Once shown, it stays while the user clears it or a search finds nothing.
   const [isShown, setIsShown] = useState(false);
-  if (!isShown && (isInUse || tenant)) setIsShown(true);
+  // A partial name matches no run, so the suggestions also come from an unfiltered list.
+  const suggestions = useLatestTenants(isShown);
+  if (!isShown && (tenants.length || tenant)) setIsShown(true);
   return (
     isShown && (
-      <SearchBox
-        icon={Users}
-        aria-label="Tenant"
-        placeholder="Any tenant"
-        value={tenant}
-        onChange={(event) => setTenant(event.target.value)}
-      />
+      <>
+        <SearchBox
+          list="tenants"
+          title="The exact name of a tenant"
+          icon={Users}
+          aria-label="Tenant"
+          placeholder="Any tenant"
+          value={tenant}
+          onChange={(event) => setTenant(event.target.value)}
+        />
+        <datalist id="tenants">
+          {[...new Set([...suggestions, ...tenants])].map((name) => (
+            <option key={name} value={name} />
+          ))}
+        </datalist>
+      </>
     )
   );
 }
@@ -115,11 +126,11 @@ interface Props {
   flow?: string;
   /** The error types of the listed runs. */
   errorTypes: string[];
-  hasTenants: boolean;
+  tenants: string[];
   action: ReactNode;
 }
 
-export function Filters({ flow, errorTypes, hasTenants, action }: Props) {
+export function Filters({ flow, errorTypes, tenants, action }: Props) {
   const failingTypes = useErrorTypes(flow);
   const [search, setSearch] = useQueryParam("search", { replace: true });
   return (
@@ -137,7 +148,7 @@ export function Filters({ flow, errorTypes, hasTenants, action }: Props) {
       <div className="row wrap">
         {!flow && <FlowChoice />}
         {!flow && <QueueChoice />}
-        <TenantFilter isInUse={hasTenants} />
+        <TenantFilter tenants={tenants} />
         <Choice param="status" label="Status" options={STATUSES} format={humanize} />
         <Choice
           isOptional

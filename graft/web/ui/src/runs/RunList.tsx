@@ -6,7 +6,7 @@ import { hasStatus } from "../api/errors";
 import { useCanWrite } from "../api/session";
 import { Async, Badge, Button, Card, Empty, Notice, shownStatus, StatusBadge, Table, Time } from "../components";
 import { formatCost, formatCount, formatDuration, plural } from "../lib/format";
-import { useDebounced } from "../lib/search";
+import { useDebounced, useUrlPaging } from "../lib/search";
 import { isFinal, isRetryable } from "../lib/statuses";
 import { BulkActions, CancelMatchingButton } from "./BulkActions";
 import { Details, Params, RunName, TenantLink } from "./cells";
@@ -77,7 +77,7 @@ function RunTable({ runs, selected, onSelect, showFlow }: TableProps) {
         runs.some((run) => run.tenant) && {
           title: "Tenant",
           className: "truncate wide-only",
-          cell: ({ tenant }) => tenant && <TenantLink tenant={tenant} />,
+          cell: ({ tenant }) => tenant && <TenantLink keepsFilters tenant={tenant} />,
         },
         runs.some((run) => Object.keys(run.params).length) && {
           title: "Params",
@@ -114,23 +114,23 @@ function NoRuns() {
   );
 }
 
-function Pager({ page }: { page: Schemas["RunList"] }) {
-  const [params, setParams] = useSearchParams();
-  const { cursor, ...filters } = Object.fromEntries(params);
-  function open(cursor: string | null) {
-    setParams(cursor ? { ...filters, cursor } : filters);
-    scrollTo(0, 0);
-  }
-  if (!cursor && !page.next_cursor)
-    return page.items.length > 0 && <p className="muted">{plural(page.items.length, "run")}</p>;
+function Pager({ page: { items, next_cursor: next } }: { page: Schemas["RunList"] }) {
+  const isSorted = useSearchParams()[0].has("sort");
+  const { cursors, cursor, setCursors } = useUrlPaging();
+  if (!cursor && !next) return items.length > 0 && <p className="muted">{plural(items.length, "run")}</p>;
   return (
-    <div className="row">
-      <span className="grow muted">{plural(page.items.length, "run")} on this page</span>
-      <Button disabled={!cursor} onClick={() => open(null)}>
-        {filters.sort ? "First" : "Newest"}
+    <div className="row wrap">
+      <span className="grow muted">
+        {plural(items.length, "run")} on page {cursors.length + 1}
+      </span>
+      <Button disabled={!cursor} onClick={() => setCursors([])}>
+        {isSorted ? "First" : "Newest"}
       </Button>
-      <Button disabled={!page.next_cursor} onClick={() => open(page.next_cursor)}>
-        {filters.sort ? "Next" : "Older"}
+      <Button disabled={!cursor} onClick={() => setCursors(cursors.slice(0, -1))}>
+        {isSorted ? "Previous" : "Newer"}
+      </Button>
+      <Button disabled={!next} onClick={() => next && next !== cursor && setCursors([...cursors, next])}>
+        {isSorted ? "Next" : "Older"}
       </Button>
     </div>
   );
@@ -180,7 +180,7 @@ export function RunList({ flow }: { flow?: string }) {
       <Filters
         flow={flow}
         errorTypes={runs.map((run) => run.error_type)}
-        hasTenants={runs.some((run) => run.tenant)}
+        tenants={runs.map((run) => run.tenant).filter(Boolean)}
         action={
           <>
             {retryButton}

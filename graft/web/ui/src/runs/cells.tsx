@@ -1,7 +1,7 @@
 /** The parts of a run's row, which other lists of runs share. */
 
 import { Fragment } from "react";
-import { Link } from "react-router";
+import { Link, useSearchParams } from "react-router";
 import type { Schemas } from "../api/client";
 import { ReasonText } from "../components";
 import { flowUrl, runUrl } from "../lib/urls";
@@ -76,9 +76,13 @@ export function Params({ params }: Pick<Run, "params">) {
   );
 }
 
-export function TenantLink({ tenant }: { tenant: string }) {
+export function TenantLink({ tenant, keepsFilters }: { tenant: string; keepsFilters?: boolean }) {
+  const { cursor: _, ...filters } = Object.fromEntries(useSearchParams()[0]);
+  const to = keepsFilters
+    ? `?${new URLSearchParams({ ...filters, tenant })}`
+    : `/runs?${new URLSearchParams({ tenant })}`;
   return (
-    <Link className="link" to={`/runs?${new URLSearchParams({ tenant })}`}>
+    <Link className="link" to={to}>
       {tenant}
     </Link>
   );

@@ -62,6 +62,17 @@ export function useErrorTypes(name?: string) {
   return data?.groups.map((group) => group.error_type) ?? [];
 }
 
+/** Return the tenants of the latest runs. It does not poll. */
+export function useLatestTenants(enabled: boolean) {
+  const { data } = useQuery({
+    enabled,
+    staleTime: 60_000,
+    queryKey: ["tenants"],
+    queryFn: ({ signal }) => fetchRuns({ limit: 200 }, signal),
+  });
+  return data?.items.map((run) => run.tenant).filter(Boolean) ?? [];
+}
+
 /** List runs. `range` names a period that ends at the time of each request. */
 export function useRuns(filter: RunFilter, range = "") {
   const period = RANGES.get(range)?.ms;

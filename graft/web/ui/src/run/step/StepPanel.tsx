@@ -1,6 +1,6 @@
 import { keepPreviousData, useQuery } from "@tanstack/react-query";
 import { History, Workflow, X } from "lucide-react";
-import { useEffect, useRef, useState } from "react";
+import { useEffect, useRef } from "react";
 import { Link } from "react-router";
 import { api, unwrap } from "../../api/client";
 import { hasStatus } from "../../api/errors";
@@ -91,8 +91,7 @@ function StepTabs({ run, preferred, onChange }: { run: Run; preferred: string; o
 
 /** The selected step. The panel takes the focus when it opens and returns it when it closes. */
 export function StepPanel({ run }: { run: Run }) {
-  const { step: path, href, go } = useRunLocation();
-  const [tab, setTab] = useState("");
+  const { step: path, tab, href, go } = useRunLocation();
   const panel = useRef<HTMLElement>(null);
   const opener = useRef<HTMLElement>(null);
   useEffect(() => {
@@ -113,7 +112,7 @@ export function StepPanel({ run }: { run: Run }) {
         </div>
         <Button small variant="ghost" icon={X} aria-label="Close the step" onClick={close} />
       </header>
-      <StepTabs key={path} run={run} preferred={tab} onChange={setTab} />
+      <StepTabs key={path} run={run} preferred={tab} onChange={(tab) => go({ tab }, true)} />
     </section>
   );
 }
