@@ -80,3 +80,18 @@ def test_rejections_stay_on_their_member(browser, page, cluster, tmp_path):
     until_sync(lambda: cluster.is_serving("a"))
     restarted, _ = json.loads(show("a", "--json"))["triggers"]
     assert (restarted["rejected"], restarted["deliveries"], len(restarted["firings"])) == (0, [], 1)
+
+
+def test_a_join_lists_its_values(browser, page, tmp_path):
+    data = ("--data", tmp_path / "data")
+    flow = "graft = 1\nname = '{}'\nparams.day.default = 'mon'\nnodes.a.value = 1\n"
+    (tmp_path / "orders.toml").write_text(flow.format("orders"))
+    (tmp_path / "sum.toml").write_text(
+        flow.format("sum") + "triggers = [{flow = ['orders', 'clicks'], match = ['day']}]"
+    )
+    graft("deploy", tmp_path / "sum.toml", *data)
+    graft("run", tmp_path / "orders.toml", *data)
+    with serve_ui(tmp_path / "data", browser) as ui:
+        ui.open(page, "/flows/sum/triggers")
+        expect(page.get_by_role("row", name="day=mon")).to_contain_text("Waiting for clicks")
+        check_accessibility(page)
