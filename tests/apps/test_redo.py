@@ -1,8 +1,11 @@
 """`--ran-on` and `graft retry --redo`: the runs of a faulty release, and their repair on the current one."""
 
+import asyncio
 import json
 import secrets
+import sqlite3
 from collections import Counter
+from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
@@ -11,6 +14,7 @@ import trio
 import graft
 from graft import signal, task
 from graft.cli import main
+from graft.database import transact
 from graft.errors import RunConflict
 from graft.storage.owner_socket import short_path
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until_sync
@@ -168,19 +172,106 @@ def test_an_answered_wait_is_never_discarded(shop):
     assert "would lose the answered wait paid" in text
 
 
-def test_a_call_to_another_run_is_never_discarded(shop):
-    run, bad = strand(shop, lambda: graft.astart(child))
-    fixed, _ = shop.release(order())
-    with fixed:
-        code, text = shop.redo(bad, "--yes")
-        run.cancel()
-    assert code == 1
-    assert "would lose the call to another run" in text
-
-
 @graft.flow
 async def child():
     return None
+
+
+def insert(connection):
+    connection.execute("create table bookings (id)")
+
+
+@task
+def book(ctx: graft.Context):
+    with closing(sqlite3.connect(":memory:")) as connection:
+        transact(ctx, connection, insert)
+
+
+@pytest.mark.parametrize(
+    ("extra", "loss"), [(lambda: graft.astart(child), "the call to another run"), (book, "the transaction of book")]
+)
+def test_a_call_that_would_not_be_repeated_is_never_discarded(shop, extra, loss):
+    run, bad = strand(shop, extra)
+    fixed, _ = shop.release(order())
+    with fixed:
+        code, text = shop.redo(bad, "--repeat", "book", "--force", "--yes")
+        run.cancel()
+    assert code == 1
+    assert f"would lose {loss}" in text
+
+
+def test_a_once_task_is_not_repeated_even_if_it_is_named(shop):
+    async def added():
+        await screen()
+        await charge()
+        await pause("shipped")
+
+    async def plain():
+        await charge()
+        await pause("shipped")
+
+    bad, flow = shop.release(added)
+    with bad:
+        run = graft.start(flow)
+        wait_at(run, "shipped")
+    with shop.release(plain)[0]:
+        assert shop.redo(bad, "--repeat", "charge", "--yes")[0] == 0
+        until_sync(lambda: "charge uncertain" in shop.command("show", run.id, "charge")[1])
+        run.cancel()
+    assert calls["charge"] == 1
+
+
+def test_an_earlier_sleep_continues_and_the_patches_of_the_release_are_forgotten(shop):
+    def with_reminder(is_screened):
+        async def steps():
+            reminder = asyncio.ensure_future(graft.sleep("1d"))
+            await pause("paid")
+            if is_screened():
+                await screen()
+            await pause("shipped")
+            await pause("delivered")
+            reminder.cancel()
+
+        return steps
+
+    def due_at():
+        return json.loads(shop.command("show", run.id, "sleep", "--json")[1])["due_at"]
+
+    good, flow = shop.release(with_reminder(lambda: False))
+    with good:
+        run = graft.start(flow)
+        wait_at(run, "paid")
+    bad, _ = shop.release(with_reminder(lambda: graft.patched("screen")))
+    with bad:
+        run.signal("paid")
+        wait_at(run, "shipped")
+    with shop.release(with_reminder(lambda: False))[0]:
+        before = due_at()
+        assert "redone 1 of 1" in shop.redo(bad, "--yes")[1]
+        run.signal("shipped")
+        wait_at(run, "delivered")
+        assert due_at() == before
+    with shop.release(with_reminder(lambda: graft.patched("screen")))[0]:
+        run.signal("delivered")
+        result_of(run)
+    assert calls == {"screen": 1}
+
+
+def test_a_failed_dag_repeats_the_steps_that_the_release_has_executed(shop):
+    def steps():
+        check(price())
+
+    PRICE[0] = -1
+    bad, flow = shop.release(steps)
+    with bad:
+        run = graft.start(flow)
+        with pytest.raises(graft.RunFailed):
+            result_of(run)
+    PRICE[0] = 799
+    with shop.release(steps)[0]:
+        assert "redone 1 of 1" in shop.redo(bad, "--yes")[1]
+        result_of(run)
+    assert calls == {"price": 2}
 
 
 def test_a_waiting_run_that_can_replay_is_left_alone_and_names_its_releases(shop, shared_data):

@@ -19,6 +19,8 @@ async def test_the_counted_failures_are_retried_once_although_the_requests_are_r
     listed = (await api.read("/runs", error_type="exit.3"))["items"]
     assert [(run["run_id"], run["error_type"]) for run in listed] == [("other-error", "exit.3")]
 
+    assert (await api.read("/runs", ran_on="v3"))["items"] == []
+
     filters = {"name": "f", "error_type": error_type}
     assert (await api.read(URL, **filters, unsuccessful=True))["count"] == 4
     counted = await api.read(URL, **filters)

@@ -15,7 +15,6 @@ from graft.api.inspection import RetryEffect
 from graft.engine.commands import RetryRun
 from graft.engine.operations.redo import redo
 from graft.engine.records import NONE, Step
-from graft.engine.scheduler import fairness
 from graft.engine.state import State
 from graft.engine.steps import key_of
 from graft.engine.undo import undone_in
@@ -25,7 +24,7 @@ from graft.plan.calls import is_function
 from graft.service.queries.inspection.retries import copy_run, current_steps, lineage, paths_of
 from graft.service.queries.inspection.states import RunState
 from graft.service.queries.search import run_releases
-from graft.statuses import FINAL, REOPENED
+from graft.statuses import REOPENED
 
 RESTORE_CALLS: Final = "retry it without --redo if it has failed, restore its calls in a new release, or cancel it"
 
@@ -43,10 +42,6 @@ def redo_effect(state: RunState, release: str, repeat: Collection[str]) -> Retry
 
     copy = copy_run(state)
     record = copy.runs[run.no]
-    if record.status not in FINAL:
-        record.shelved = None
-        fairness.join(copy, record)
-        copy.reindex()
     # The redo changes these records in place, so they are classified first.
     steps = [step for step in current_steps(copy, run.no) if copy.graph_of(copy.scope_of(step)).role == "body"]
     undone = undone_in(copy, copy.steps_of_run(run.no))

@@ -43,6 +43,7 @@ def _submit(world: AppWorld, command: RetryRun) -> None:
         return
     assert before.status != "succeeded", f"{before} is redone"
     assert before.events == command.events, f"{before} is redone although it has changed since the plan"
+    world.fired["redone_shelved"] += before.shelved is not None
     world.fired["redone_finished" if before.status in FINAL else "redone_unfinished"] += 1
 
     state = world.engine.state
