@@ -3,6 +3,7 @@
 from collections import Counter
 
 import pytest
+from attrs import evolve
 
 from graft.engine import suspicion
 from graft.engine.scheduler.concurrency_keys import KeyIndex
@@ -29,7 +30,9 @@ def test_shelving_changes_no_outcome(seeds):
 def test_the_oracle_notices_a_run_that_wakes_without_suspicion(monkeypatch):
     monkeypatch.setattr(RecoveryWorld, "_check_readers", lambda self: None)
     monkeypatch.setattr(suspicion, "catch_up", lambda s, run: None)
-    assert "may repeat without a review" in run_trial(draw_backlog(6)).text
+    trial = draw_backlog(6)
+    trial = evolve(trial, faults=tuple(fault for fault in trial.faults if fault.kind != "redo"))
+    assert "may repeat without a review" in run_trial(trial).text
 
 
 def test_the_replicas_notice_an_index_that_misses_shelved_runs(monkeypatch):

@@ -149,8 +149,8 @@ APP_BUGS: Final[tuple[Bug, ...]] = (
         "36",
         "a rollback leaves runs parked",
         "operations.releases:_untried_release",
-        "> run.moved",
-        "> run.moved and release.registered_at >= run.started_wall",
+        "offered > run.moved",
+        "offered > run.moved and release.registered_at >= run.started_wall",
     ),
     _bug(
         "37",
