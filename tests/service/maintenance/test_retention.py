@@ -10,12 +10,12 @@ import trio
 
 from graft.api.deployments import Deploy
 from graft.api.starts import Start
-from graft.engine.commands import CLUSTER_VERSION
+from graft.engine.commands import CLUSTER_VERSION, FireSchedule, RegisterPlan, SetSchedules
 from graft.errors import UnknownRun, UsageError
 from graft.member.embedded.engine import Embedded, open_embedded
 from graft.observability.audit import AUDIT_FILE
-from graft.plan import Plan
-from graft.plan.deployment import RunRetention
+from graft.plan import Plan, encode
+from graft.plan.deployment import DeclaredSchedule, RunRetention, encode_schedule
 from graft.service.maintenance.retention import Pruner
 from graft.worker.logs.store import LogStore
 from graft_dsl import compile_file, compile_text
@@ -54,6 +54,25 @@ async def test_newest_runs_are_kept_and_failures_counted_separately(tmp_path: Pa
             await pruner.prune()
             assert engine.run_ids() == ["live", "good3", "good2", "bad"]
             await engine.cancel("live")
+
+
+async def test_late_hooks_without_a_run_follow_their_flow_and_are_counted_separately(tmp_path):
+    flow = plan(tmp_path, step="value = 1\n[on.late]\nafter = '1ms'\nrun = 'true'")
+    with trio.fail_after(60):
+        async with open_embedded(tmp_path / "data") as engine:
+            host = engine.host
+            await end(engine, plan(tmp_path), "run", RunRetention(keep=1))
+            hash = (await host.propose(RegisterPlan(encode(flow), **host.stamp()))).result
+            rules = (encode_schedule(DeclaredSchedule("f", "@yearly")),)
+            await host.propose(SetSchedules(hash, str(tmp_path), rules, **host.stamp()))
+            for hook in ("f.on.late-2", "f.on.late-3"):
+                time = host.engine.state.schedules["f"].last_time + 1
+                await host.propose(FireSchedule("f", time, hash, reason="missed", **host.stamp()))
+                await until(lambda hook=hook: host.view.run_no(hook))
+                await engine.wait_end(hook)
+                assert host.view.run_by_id(hook).status == "succeeded"
+            await Pruner(host).prune()
+            assert engine.run_ids() == ["f.on.late-3", "run"]
 
 
 @pytest.mark.parametrize("deployed", [RunRetention(age_ms=DAY_MS), RunRetention()])

@@ -1,4 +1,4 @@
-import { CircleHelp, type LucideIcon, OctagonAlert, Pause, Radio, UserCheck } from "lucide-react";
+import { CircleHelp, Clock, type LucideIcon, OctagonAlert, Pause, Radio, UserCheck } from "lucide-react";
 import { Link } from "react-router";
 import type { Schemas } from "../api/client";
 import { Message, Time, type Tone } from "../components";
@@ -18,6 +18,7 @@ const KINDS: Record<string, [string, Tone, LucideIcon]> = {
   function: ["Parked", "danger", OctagonAlert],
   signal: ["Signal", "neutral", Radio],
   paused: ["Paused run", "warning", Pause],
+  late: ["Late", "warning", Clock],
   quarantined: ["Internal error", "danger", OctagonAlert],
   schedule: ["Paused schedule", "warning", Pause],
   invalid_schedule: ["Invalid schedule", "danger", OctagonAlert],
