@@ -7,8 +7,6 @@ from pathlib import Path
 import pytest
 from daily import app, clicks, orders
 
-import graft
-
 
 @pytest.fixture(autouse=True)
 def private_copy(tmp_path, monkeypatch):
@@ -20,8 +18,8 @@ def private_copy(tmp_path, monkeypatch):
 
 def start_loads(day):
     """Start what the schedules would, since those do not fire in a test."""
-    graft.start(orders(day))
-    graft.start(clicks(day))
+    orders.enqueue(day)
+    clicks.enqueue(day)
 
 
 def deliver(table, row):
@@ -36,7 +34,7 @@ def test_late_data_updates_the_report():
     assert Path("out/2026-03-01.txt").read_text() == "orders: 2, clicks: 3\n"
 
     deliver("orders", "2026-03-01,lamp")
-    graft.start(orders(day))
+    orders.enqueue(day)
     app.advance("3h")
     assert Path("out/2026-03-01.txt").read_text() == "orders: 3, clicks: 3\n"
     assert not Path("out/alerts.txt").exists()

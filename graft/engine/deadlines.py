@@ -26,12 +26,13 @@ _unpack: Final = msgspec.msgpack.Decoder().decode
 
 
 class Deadline(NamedTuple):
-    """What should have happened by some time. It concerns either a `run` or a `schedule`."""
+    """What should have happened by some time. It concerns a `run`, a `schedule` or the `value` of a join."""
 
-    subject: str  # the id that the run has, or would have had
+    subject: str  # the id that the run has or would have had, or the label of the value
     run: int = 0
     schedule: str = ""
     reason: str = ""  # why the schedule has started no run
+    value: bytes = b""  # a `MatchedValue.key`
 
 
 def delay_of(s: State, plan: str) -> int:
@@ -41,9 +42,8 @@ def delay_of(s: State, plan: str) -> int:
 
 
 def _key(due: int, deadline: Deadline) -> bytes:
-    return (
-        rows.DEADLINES + rows.number_part(due) + (run_key(deadline.run) if deadline.run else id_key(deadline.subject))
-    )
+    identity = run_key(deadline.run) if deadline.run else deadline.value or id_key(deadline.subject)
+    return rows.DEADLINES + rows.number_part(due) + identity
 
 
 def add(s: State, due: int, deadline: Deadline) -> None:
@@ -80,7 +80,7 @@ def take_due(s: State) -> Iterator[Deadline]:
 
 def run_started(s: State, run: Run) -> None:
     """Set a new run's deadline, counting from its scheduled time or the end of its delay. A backfill has none."""
-    if run.backfill or run.status in FINAL or not (delay := delay_of(s, run.plan)):
+    if run.is_backfill or run.status in FINAL or not (delay := delay_of(s, run.plan)):
         return
     start = run.scheduled_time - s.meta.clock_offset if run.scheduled_time else run.due_wall or s.meta.wall
     run.late_at = start + delay

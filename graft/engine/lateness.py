@@ -17,7 +17,9 @@ from graft.engine import deadlines, hooks
 from graft.engine.backlog import moves, rows
 from graft.engine.deadlines import Deadline
 from graft.engine.records import NONE, LateReport, Run, encode_record, id_key, run_key
+from graft.engine.registries import trigger_slots
 from graft.engine.state import Section, State
+from graft.namespaces import unqualified
 from graft.plan.hooks import LATE_EVENT
 from graft.statuses import FINAL
 
@@ -42,13 +44,15 @@ def _collect(s: State) -> None:
     for deadline in deadlines.take_due(s):
         if deadline.run:
             _check_run(s, deadline)
+        elif deadline.value:
+            _check_value(s, deadline)
         else:
             _check_scheduled_time(s, deadline)
 
 
 def _check_run(s: State, deadline: Deadline) -> None:
     run = s.read_run(deadline.run)
-    if run is None or not deadlines.delay_of(s, run.plan):  # An upgrade may have removed the hook.
+    if run is None or not deadlines.delay_of(s, run.plan):
         return
     if run.status not in FINAL:
         s.write("keys", rows.LATE_RUNS + run_key(run.no), b"")
@@ -66,11 +70,20 @@ def _check_scheduled_time(s: State, deadline: Deadline) -> None:
     if schedule is None or s.shelf.row(id_key(deadline.subject)) is not None:  # A user has started the run since.
         return
     plan, base = schedule.target(s.deployments.get(schedule.flow))
-    if deadlines.delay_of(s, plan):
-        _add(s, schedule.flow, plan, base, deadline)
+    _add(s, schedule.flow, plan, base, deadline)
+
+
+def _check_value(s: State, deadline: Deadline) -> None:
+    value = trigger_slots.load(s, deadline.value)
+    if (trigger := trigger_slots.trigger_of(s, value)) is not None:
+        version = s.deployments[trigger.flow].current
+        reason = f"waiting for {', '.join(value.missing)}"
+        _add(s, trigger.flow, version.plan, version.base, deadline._replace(reason=reason))
 
 
 def _add(s: State, flow: str, plan: str, base: str, deadline: Deadline) -> None:
+    if not deadlines.delay_of(s, plan):  # A later version has removed the hook.
+        return
     if flow not in s.late_reports:
         s.add(LateReport(flow))
     report = s.late_reports[flow]
@@ -82,7 +95,7 @@ def _add(s: State, flow: str, plan: str, base: str, deadline: Deadline) -> None:
         report.schedule = deadline.schedule
     report.count += 1
     if len(report.first) < MAX_NAMED:
-        report.first += ((deadline.subject, deadline.reason),)
+        report.first += ((deadline.subject if deadline.value else unqualified(deadline.subject), deadline.reason),)
 
 
 def _fire(s: State, report: LateReport) -> None:

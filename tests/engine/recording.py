@@ -39,6 +39,7 @@ from graft.engine.commands import (
     ClearRun,
     ConfirmEnded,
     DismissRun,
+    FireSchedule,
     FirstSignal,
     ForceFailover,
     ForgetJobs,
@@ -67,6 +68,7 @@ from graft.member.embedded.engine import Embedded, open_embedded
 from graft.plan import Block, Node, Plan, Retry
 from graft.plan.actions import PythonAction
 from graft.plan.apps import REPLAY, VACANCY_MS, WORKER_LEFT
+from graft.plan.deployment import DeclaredSchedule, encode_schedule
 from graft.platform.system import SystemClock
 from graft.statuses import MAY_STILL_RUN
 from graft_dsl import Compiled, compile_file, compile_text
@@ -87,6 +89,7 @@ from tests.engine.test_deployments import DAILY, HOURLY, NEW, activate, deploy, 
 from tests.engine.test_jobs import job, started
 from tests.engine.trigger_scenario import trigger_slots, triggers
 from tests.member.cluster.members import led_by_c, open_cluster
+from tests.simulators.engine.late_trials import LateJoinTrial
 from tests.support.engines import EngineHarness, flow, task
 from tests.support.recorded_logs import GOLDEN, replay, write_log
 from tests.support.waiting import until
@@ -580,6 +583,24 @@ async def ramps(base: Path) -> None:
         shop.settle(next(iter(shop.attempts)))
 
 
+async def late_hooks(base: Path) -> None:
+    """Report a run, an incomplete value and missed times, of which the last have to wait for the next alert."""
+    await trio.lowlevel.checkpoint()
+    trial = LateJoinTrial(0)
+    harness = trial.harness
+    harness.finish(harness.begin("orders", "mon"))
+    harness.lateness.expect_value("report", "day=mon, shop=a", harness.wall, trial.AFTER_MS)
+    harness.begin("report", "sun")
+    harness.timers(trial.AFTER_MS)
+    rule = encode_schedule(DeclaredSchedule("daily", "@daily"))
+    harness.apply(PutSchedule("report", rule, **harness.stamp()))
+    missed = {"reason": "missed", "missed_times": (harness.wall + 1,)}
+    harness.apply(FireSchedule("daily", harness.wall + 2, harness.plans["report"], **missed))
+    for _ in range(4):
+        harness.timers(trial.AFTER_MS + 1)
+    assert harness.lateness.seen.keys() >= {"late run", "late value", "missed time"}
+
+
 async def queue_pauses(base: Path) -> None:
     """Pause two queues, retry a task in one, shelve parallel steps behind it, and resume the other."""
     await trio.lowlevel.checkpoint()
@@ -718,6 +739,7 @@ TOGETHER: Final = {
     "failover": failover,
     "key_choice": key_choice,
     "dismissal": dismissal,
+    "late_hooks": late_hooks,
     "late_results": late_results,
     "reclaims": reclaims,
     "claims": claims,

@@ -39,6 +39,7 @@ STATES = {
     "jobs": (9, "a29d8bc2e547016a"),
     "joint_retries": (28, "68056e21ef281063"),
     "key_choice": (9, "84ee8db52991aa9f"),
+    "late_hooks": (20, "dd7bd5e258341c48"),
     "late_results": (11, "c4db17dbd7ec3e9f"),
     "log_chunks": (6, "5bdddb43ac30c47a"),
     "machines": (8, "34c78477b531bc4b"),

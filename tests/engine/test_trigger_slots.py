@@ -12,6 +12,7 @@ from graft.plan import encode
 from graft.plan.apps import app_base
 from graft.plan.deployment import DeclaredTrigger, encode_trigger
 from tests.simulators.engine.joins import TRIGGER, JoinHarness, Trial, plan_named
+from tests.simulators.engine.late_trials import LateJoinTrial
 from tests.support.operation_counts import count_operations
 
 
@@ -49,17 +50,10 @@ def test_an_upstream_run_costs_the_same_however_many_values_wait(waiting):
     assert cost_of_a_run(waiting) == cost_of_a_run(10)
 
 
-def test_a_value_is_timed_from_its_first_arrival_until_it_is_complete(harness):
-    run = harness.begin("orders", "mon")
-    assert not harness.values()["day=mon"].is_timed
-    harness.finish(run, "failed")
-    arrived_at = harness.wall
-    harness.finish(harness.begin("orders", "mon"))
-    assert (harness.values()["day=mon"].is_timed, harness.values()["day=mon"].arrived_at) == (True, arrived_at)
-    harness.finish(harness.begin("clicks", "mon"))
-    harness.finish(harness.begin("clicks", "mon"), "failed")
-    harness.finish(harness.begin("clicks", "tue", schedule="clicks"))
-    assert [value.is_timed for value in harness.values().values()] == [False, False]
+@pytest.mark.parametrize("seeds", [range(4), pytest.param(range(4, 200), marks=pytest.mark.release)], ids=str)
+def test_a_late_hook_reports_the_values_that_stay_incomplete(seeds):
+    seen = sum((LateJoinTrial(seed).run() for seed in seeds), Counter())
+    assert seen.keys() >= {"late value", "late run", "joint alert", "fired", "retry", "removed"}
 
 
 def test_a_run_follows_the_params_that_an_upgrade_gives_it(harness):

@@ -77,7 +77,7 @@ def test_late_hooks_agree_with_their_model(seeds: Iterable[int]) -> None:
 @pytest.mark.parametrize(
     ("target", "old", "new"),
     [
-        ("deadlines:run_started", "run.backfill or ", ""),
+        ("deadlines:run_started", "run.is_backfill or ", ""),
         ("deadlines:run_reopened", "run.late_at > s.meta.wall", "run.late_at"),
         ("lateness:sections", "report.quiet_until <= s.meta.wall", "True"),
     ],

@@ -17,8 +17,10 @@ from typing import Final
 
 import msgspec
 
+from graft.engine import deadlines
 from graft.engine.backlog.rows import PREFIX_BYTES
 from graft.engine.commands import FillSlots, FireTrigger, StartRun
+from graft.engine.deadlines import Deadline
 from graft.engine.records import Run, Trigger, id_key, run_key
 from graft.engine.registries import triggers
 from graft.engine.state import State
@@ -33,7 +35,6 @@ TRIGGERED: Final = ""
 # The indexes of a trigger's values, each ordered by `MatchedValue.arrived_at`. A value is in exactly one.
 DONE: Final = b"done"
 OPEN: Final = b"open"
-TIMED: Final = b"timed"
 
 BLOCKED: Final = "the event has to wait"
 MAX_LABEL_LENGTH: Final = 200
@@ -61,8 +62,7 @@ class MatchedValue(msgspec.Struct, array_like=True):
     cause: int = 0
     completion: str = ""  # the name of the waiting firing
     arrived_at: int = 0  # when its first upstream run finished (Unix ms)
-    # True from then until it is complete, unless that run was a backfill's or preceded the trigger.
-    is_timed: bool = False
+    late_at: int = 0  # until it is complete, its deadline if it has one (`graft.engine.deadlines`)
     index_key: bytes = b""
 
     @property
@@ -141,7 +141,7 @@ def check_reopen(s: State, run: Run) -> str | None:
     """Return a rejection reason if a join has started a run, and another one for the same value is unfinished."""
     for key, count in _load_counts(s, run.no).items() if run.trigger else ():
         value = load(s, key)
-        if count.slot == TRIGGERED and value.slots[TRIGGERED].unfinished and _trigger_of(s, value) is not None:
+        if count.slot == TRIGGERED and value.slots[TRIGGERED].unfinished and trigger_of(s, value) is not None:
             return f"another run for {value.label} is active"
     return None
 
@@ -152,7 +152,7 @@ def fill(s: State, command: FillSlots) -> None:
     if trigger is None or trigger.slots != command.slots:
         return
     for no in command.runs:
-        if (run := _find_run(s, no)) is not None:
+        if (run := s.read_run(no)) is not None:
             update(s, run, is_stored=True)
     s.edit(trigger)
     trigger.unfilled_below = min(trigger.unfilled_below, command.below)
@@ -222,16 +222,19 @@ def _count(
         slot.status = run.status
         slot.ended_at = run.ended_wall
         if name != TRIGGERED:
-            _record_end(value, run, is_stored=is_stored)
+            _record_end(s, value, run, is_stored=is_stored)
     elif slot.run == run.no:
         value.slots[name] = Slot(slot.unfinished)
     save(s, value)
 
 
-def _record_end(value: MatchedValue, run: Run, *, is_stored: bool) -> None:
+def _record_end(s: State, value: MatchedValue, run: Run, *, is_stored: bool) -> None:
     if not value.arrived_at:
         value.arrived_at = run.ended_wall
-        value.is_timed = not (is_stored or run.is_backfill)
+        trigger = None if is_stored or run.is_backfill else trigger_of(s, value)
+        if trigger is not None and (delay := deadlines.delay_of(s, s.deployments[trigger.flow].current.plan)):
+            value.late_at = s.meta.wall + delay
+            deadlines.add(s, value.late_at, Deadline(value.label, value=value.key))
     if is_stored:
         return
     value.cause = run.no if run.status == "succeeded" and not run.no_triggers else 0
@@ -253,7 +256,7 @@ def _uncount(s: State, run: Run, key: bytes, count: _Count) -> None:
     save(s, value)
 
 
-def _trigger_of(s: State, value: MatchedValue) -> Trigger | None:
+def trigger_of(s: State, value: MatchedValue) -> Trigger | None:
     """Return the trigger of a value, unless it has been removed, or has changed its flows or its `match`."""
     trigger = s.triggers.get(value.trigger)
     return trigger if trigger is not None and trigger.slots == value.key[:PREFIX_BYTES] else None
@@ -261,7 +264,7 @@ def _trigger_of(s: State, value: MatchedValue) -> Trigger | None:
 
 def _update_firing(s: State, value: MatchedValue) -> None:
     """Queue, block or withdraw the firing of a value."""
-    trigger = _trigger_of(s, value)
+    trigger = trigger_of(s, value)
     if trigger is None:
         return
     runs = tuple(slot.run for slot in value.inputs.values())
@@ -271,7 +274,7 @@ def _update_firing(s: State, value: MatchedValue) -> None:
         s.delete(completion)
         completion = None
     if is_due and completion is None:
-        cause = _find_run(s, value.cause)
+        cause = s.read_run(value.cause)
         assert cause is not None, "the last run to finish holds its slot"
         completion = triggers.queue_event(s, trigger, cause)
         if completion is None:
@@ -303,12 +306,13 @@ def save(s: State, value: MatchedValue) -> None:
     _update_firing(s, value)
     if value.index_key:
         s.write("keys", value.index_key, None)
+    if value.late_at and not (value.run_count and value.missing):
+        deadlines.remove(s, value.late_at, Deadline(value.label, value=value.key))
+        value.late_at = 0
     if not value.run_count:
         s.write("keys", value.key, None)
         return
-    value.is_timed &= bool(value.missing)
-    index = DONE if value.status == "done" else OPEN
-    prefix = index_prefix(value.key[:PREFIX_BYTES], TIMED if value.is_timed else index)
+    prefix = index_prefix(value.key[:PREFIX_BYTES], DONE if value.status == "done" else OPEN)
     value.index_key = prefix + run_key(value.arrived_at or s.meta.clock) + value.key
     s.write("keys", value.index_key, b"")
     s.write("keys", value.key, _encode(value))
@@ -321,8 +325,3 @@ def _load_counts(s: State, run: int) -> dict[bytes, _Count]:
 
 def _save_counts(s: State, run: int, counts: dict[bytes, _Count]) -> None:
     s.write("keys", _COUNTED + run_key(run), _encode(counts) if counts else None)
-
-
-def _find_run(s: State, no: int) -> Run | None:
-    """Return the record of a run, wherever it is, unless it has been removed. It must not be edited."""
-    return None if no in s.removed else s.runs.get(no) or s.shelf.record(no) or s.shelf.stored_record(no)

@@ -19,7 +19,7 @@ from graft.api.deployments import (
 )
 from graft.engine.driver.state.view import StateView, missing_error
 from graft.engine.records import Completion, DeployedVersion, Deployment, Trigger, decode_record
-from graft.engine.registries.trigger_slots import DONE, OPEN, TIMED, TRIGGERED, decode_value, index_prefix
+from graft.engine.registries.trigger_slots import DONE, OPEN, TRIGGERED, decode_value, index_prefix
 from graft.errors import UnknownFlow
 from graft.namespaces import belongs_to, namespace_of, unqualified
 from graft.plan import Plan
@@ -66,11 +66,10 @@ def _describe(view: StateView, trigger: Trigger, pending: int) -> TriggerView:
 
 
 def _matched_values(view: StateView, slots: bytes) -> Iterator[MatchedValueView]:
-    def latest(limit: int, *indexes: bytes) -> list[bytes]:
-        scans = (view.index(index_prefix(slots, index), reverse=True) for index in indexes)
-        return sorted((row for scan in scans for row in islice(scan, limit)), reverse=True)[:limit]
+    def latest(limit: int, index: bytes) -> list[bytes]:
+        return list(islice(view.index(index_prefix(slots, index), reverse=True), limit))
 
-    for row in latest(MAX_OPEN_VALUES, OPEN, TIMED) + latest(MAX_DONE_VALUES, DONE):
+    for row in latest(MAX_OPEN_VALUES, OPEN) + latest(MAX_DONE_VALUES, DONE):
         if (data := view.get("keys", row[8:])) is None:
             continue  # Another process has just removed it.
         value = decode_value(data)

@@ -75,7 +75,7 @@ class JoinHarness(EngineHarness):
     def values(self) -> dict[str, trigger_slots.MatchedValue]:
         """Return the current trigger's values by label, as its indexes list them."""
         s = self.engine.state
-        indexes = (trigger_slots.DONE, trigger_slots.OPEN, trigger_slots.TIMED)
+        indexes = (trigger_slots.DONE, trigger_slots.OPEN)
         prefixes = [trigger_slots.index_prefix(s.triggers[TRIGGER].slots, index) for index in indexes]
         values = [trigger_slots.load(s, row[8:]) for prefix in prefixes for row in s.shelf.scan(prefix)]
         assert len({value.key for value in values}) == len(values), "a value is in two indexes"

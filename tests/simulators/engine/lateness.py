@@ -22,7 +22,7 @@ Stored = dict[tuple[str, bytes], bytes]
 
 @define(eq=False)
 class Expected:
-    """A run, or a scheduled time without one, whose deadline has yet to be handled."""
+    """A run, a scheduled time without one or the value of a join, whose deadline has yet to be handled."""
 
     flow: str
     subject: str
@@ -61,9 +61,8 @@ class LateModel:
             self._add_missed_times(state, stored, command)
 
         expected = self._fire(state, stored) if isinstance(command, TimersDue) else {}
-        assert {flow: count for flow, count, _ in alerts} == {
-            flow: len(subjects) for flow, subjects in expected.items()
-        }
+        counts = {flow: len(subjects) for flow, subjects in expected.items()}
+        assert {flow: count for flow, count, _ in alerts} == counts, f"expected {expected}, got {alerts}"
         for flow, count, first in alerts:
             assert len(first) == min(count, 5), f"{first} of {count}"
             assert Counter(first) <= Counter(expected[flow]), f"{first} are not among {expected[flow]}"
@@ -71,6 +70,13 @@ class LateModel:
         self._check_timer(state)
         if self._delays:
             assert set(map(rows.run_of, state.shelf.scan(rows.LATE_RUNS))) == self._reported, "the inbox"
+
+    def expect_value(self, flow: str, label: str, wall: int, delay: int) -> None:
+        self._delays[flow] = delay
+        self._expected.append(Expected(flow, label, wall + delay))
+
+    def withdraw_value(self, label: str) -> None:
+        self._expected = [entry for entry in self._expected if entry.subject != label]
 
     def _mark_late(self, wall: int) -> None:
         """Decide the fate of the runs whose deadline has passed since the previous entry."""
@@ -137,9 +143,9 @@ class LateModel:
                 self.seen["shelved"] += run.shelved is not None
                 self.seen["paused"] += bool(run.paused)
                 self._reported |= {entry.run} & self._unfinished
-            elif entry.schedule not in state.schedules or entry.subject in self._ids.values():
+            elif entry.schedule and (entry.schedule not in state.schedules or entry.subject in self._ids.values()):
                 continue
-            self.seen["late run" if entry.run else "missed time"] += 1
+            self.seen["late run" if entry.run else "missed time" if entry.schedule else "late value"] += 1
             self._pending[entry.flow].append(entry.subject)
         flows = [flow for flow in self._pending if self._quiet_until.get(flow, 0) <= wall]
         self._quiet_until |= {flow: wall + self._delays[flow] for flow in flows}

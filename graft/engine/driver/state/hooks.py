@@ -52,8 +52,8 @@ class LateLookup(Lookup):
         if name != "run":
             return super().__call__(name)
         late = self._values.params(self._run, 0)[LATE_EVENT]
-        subjects = [unqualified(subject) for subject, _ in late["first"]]
-        lines = [f"{unqualified(subject)}: {display_reason(reason)}" for subject, reason in late["first"]]
+        subjects = [subject for subject, _ in late["first"]]
+        lines = [f"{subject}: {display_reason(reason)}" for subject, reason in late["first"]]
         if unnamed := late["count"] - len(lines):
             lines.append(f"and {unnamed:,} more")
         flow = flow_of(unqualified(self._values.run(self._run).name))
