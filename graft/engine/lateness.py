@@ -52,7 +52,7 @@ def _collect(s: State) -> None:
 
 def _check_run(s: State, deadline: Deadline) -> None:
     run = s.read_run(deadline.run)
-    if run is None or not deadlines.delay_of(s, run.plan):
+    if run is None or not deadlines.delay_of(s, run.plan):  # It then stays out of the inbox too.
         return
     if run.status not in FINAL:
         s.write("keys", rows.LATE_RUNS + run_key(run.no), b"")

@@ -56,3 +56,18 @@ def test_play_calls_the_hook_at_the_deadline_of_a_late_run():
     assert not play(nap, params={"hours": 1}).calls
     [call] = play(nap, params={"hours": 3}).calls
     assert (call.step, call.arguments["count"], round(call.seconds)) == ("on.late", 1, 7200)
+
+
+@graft.flow
+async def orders(day: str) -> None: ...
+
+
+@graft.flow(triggers=[{"flow": ["orders", "clicks"], "match": ["day"]}], on={"late": LATE})
+async def report() -> None: ...
+
+
+def test_play_waits_for_the_deadline_of_an_input_that_never_arrives():
+    alerted = []
+    mock = {alert: lambda flow, count, first: alerted.append((flow, first))}
+    assert play(orders, params={"day": "mon"}, deployed=[report], mock=mock).status == "succeeded"
+    assert alerted == [("report", ["day=mon"])]

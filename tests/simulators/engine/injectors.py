@@ -149,8 +149,8 @@ def backfill(world: EngineWorld, rng: SplitMix) -> None:
     """Start the run of a recent time, which may have been missed."""
     plan, time = world.trial.plan, world.engine.state.meta.clock - rng.below(1000)
     hash = world.apply(RegisterPlan(encode(plan), **world.stamp())).result
-    options = {"schedule": plan.name, "scheduled_time": time, "backfill": 1, "key": key_of(plan.root.concurrency, rng)}
-    world.apply(StartRun(scheduled_run_id(plan.name, time), hash, b"{}", **options, **world.stamp()))
+    start = StartRun(scheduled_run_id(plan.name, time), hash, b"{}", key=key_of(plan.root.concurrency, rng))
+    world.apply(replace(start, schedule=plan.name, scheduled_time=time, backfill=1, **world.stamp()))
 
 
 def pause_schedule(world: EngineWorld, rng: SplitMix) -> None:

@@ -48,7 +48,7 @@ class LateModel:
     def observe(self, state: State, stored: Stored, command: Command, applied: Applied) -> None:
         wall = state.meta.wall
         self._mark_late(wall)
-        alerts = []
+        alerts: list[tuple[str, int, list[str]]] = []
         for effect in applied.effects:
             if isinstance(effect, RunRemoved):
                 del self._ids[effect.run]
