@@ -1,55 +1,41 @@
 """`graft check MODULE:APP --live`: the replay of an app's unfinished runs against the code in this process.
 
-The process does not attach as a worker. It reads each history like any client (`graft.service.queries.replays`), and
-gives it to a private worker as a trial. So it registers no release, and nothing that it computes is recorded. The
-worker only ever gets the functions of flows: tasks, undos, checks and hooks are looked up, but never called.
+The functions of flows run as trials (`graft.apps.trials`). Tasks, undos, checks and hooks are looked up, but never
+called.
 """
 
 from __future__ import annotations
 
-import itertools
 import math
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import nullcontext
 from functools import partial
-from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
-import trio
 
-from graft.api.inspection import FINISHED, INCOMPATIBLE, NeededFunction, RunCheck, TrialInput
+from graft.api.inspection import FINISHED, INCOMPATIBLE, NeededFunction, RunCheck
 from graft.apps.targets import Targets
-from graft.apps.worker import open_app_worker
-from graft.engine.records import NONE
-from graft.expressions import ProgramCache
-from graft.namespaces import qualify
+from graft.apps.trials import Trials, open_trials
 from graft.plan import ErrorRecord
 from graft.plan.actions import PythonAction
-from graft.plan.apps import REPLAY, AppRelease
-from graft.plan.calls import JOURNAL, PREVENTED_EFFECT
+from graft.plan.apps import REPLAY
+from graft.plan.calls import PREVENTED_EFFECT
 from graft.plan.codec import decode_node
 from graft.plan.defaults import CHANGED
-from graft.plan.spilled import MAX_JSON_BYTES, decode_stored
 from graft.plan.task_runs import APP_MODULE, STAR_ARGS, STAR_KWARGS, takes_all_params
 from graft.service.replay_checks import judge_trials
-from graft.storage.blobs import BlobDirectory
 from graft.use_cases.bulk.live_checks import check_runs, unfinished_app_runs
-from graft.use_cases.flows.values import download_blob
 from graft.usercode.forwarders import forwarding_check
 from graft.usercode.functions import ArgumentProblem, PythonFunction
 from graft.usercode.importer import TargetProblem
 from graft.usercode.task_params import task_params
 from graft.usercode.typed_arguments import check_changed_fields
 from graft.values.record_codecs import ClassChanged
-from graft.worker.assignment import Assignment, Outcome
-from graft.worker.page_requests import follow_pages
-from graft.worker.settings import WorkerSettings
 
 if TYPE_CHECKING:
     from graft.api.protocol import RunReader
     from graft.apps.process import WorkerSpec
-    from graft.worker.worker import Worker
 
 CONCURRENT_RUNS: Final = 8
 """The number of runs that are checked at a time, which hides the latency of a remote cluster."""
@@ -57,40 +43,32 @@ BATCH_RUNS: Final = 64
 """The number of runs after which the copies of their large values are deleted."""
 
 
-async def check_app_runs(spec: WorkerSpec, reader: RunReader, namespace: str) -> list[RunCheck]:
+async def check_app_runs(spec: WorkerSpec, reader: RunReader) -> list[RunCheck]:
     """Return the verdict on each unfinished run of an app. Raises UnknownFlow if the app has never run there."""
     run_ids = await unfinished_app_runs(reader, spec.app)
     checks: list[RunCheck] = []
-    with TemporaryDirectory(prefix="graft-check-") as directory:
-        blobs = BlobDirectory(Path(directory, "files"))
-        async with open_app_worker(spec, WorkerSettings(file_dir=blobs.directory)) as worker:
-            checker = _Checker(spec, worker, reader, namespace, blobs)
-            for start in range(0, len(run_ids), BATCH_RUNS):
-                checks += await check_runs(run_ids[start : start + BATCH_RUNS], checker.check, CONCURRENT_RUNS)
-                blobs.remove(blobs.hashes(), math.inf)
+    async with open_trials(spec, lambda: nullcontext(reader)) as trials:
+        checker = _Checker(Targets(spec.flows), trials, reader)
+        for start in range(0, len(run_ids), BATCH_RUNS):
+            checks += await check_runs(run_ids[start : start + BATCH_RUNS], checker.check, CONCURRENT_RUNS)
+            trials.blobs.remove(trials.blobs.hashes(), math.inf)
     return checks
 
 
 class _Checker:
     """The checks of one command."""
 
-    def __init__(
-        self, spec: WorkerSpec, worker: Worker, reader: RunReader, namespace: str, blobs: BlobDirectory
-    ) -> None:
-        self._release = AppRelease(spec.app, spec.release)
-        self._targets = Targets(spec.flows)
-        self._worker = worker
+    def __init__(self, targets: Targets, trials: Trials, reader: RunReader) -> None:
+        self._targets = targets
+        self._trials = trials
         self._reader = reader
-        self._namespace = namespace
-        self._blobs = blobs
-        # The numbers by which the worker tells trials apart.
-        self._numbers = itertools.count(1)
 
     async def check(self, run_id: str) -> RunCheck:
         outline = await self._reader.replay_outline(run_id)
         if outline.is_finished:
             return RunCheck(run_id, FINISHED)
-        check = await judge_trials(run_id, outline.scopes, partial(self._replay, run_id, outline.flow))
+        readers = [partial(self._reader.trial_input, run_id, scope) for scope in outline.scopes]
+        check = await judge_trials(run_id, readers, self._trials.replay)
         is_open = check.error is None or check.error.type == PREVENTED_EFFECT
         if is_open and (error := self._find_unusable(outline.functions)):
             return RunCheck(run_id, INCOMPATIBLE, error, check.old_branches)
@@ -114,50 +92,6 @@ class _Checker:
             except ClassChanged as error:
                 return ErrorRecord(REPLAY, error.message, error.hint or "", needed.path)
         return None
-
-    async def _replay(self, run_id: str, flow: str, scope: int) -> Outcome:
-        number = next(self._numbers)
-
-        async def activate(start: int) -> Outcome:
-            trial = await self._reader.trial_input(run_id, scope, start)
-            return await self._run_with_values(self._assignment(run_id, flow, number, trial))
-
-        return await follow_pages(activate)
-
-    def _assignment(self, run_id: str, flow: str, number: int, trial: TrialInput) -> Assignment:
-        variables = decode_stored(trial.variables)
-        variables[JOURNAL]["is_rehearsal"] = True
-        return Assignment(
-            run_id=qualify(self._namespace, run_id),
-            key=(number, 0, NONE),
-            token=1,
-            attempt=1,
-            path=trial.function.path,
-            node=decode_node(trial.function.node),
-            lookup=variables.__getitem__,
-            secrets={},
-            base=Path(trial.function.directory),
-            idempotency_key="",
-            programs=ProgramCache(),
-            max_result_bytes=MAX_JSON_BYTES,
-            hidden=frozenset(trial.hidden),
-            is_check=True,
-            may_spill=True,
-            app=self._release,
-            flow=flow,
-        )
-
-    async def _run_with_values(self, assignment: Assignment) -> Outcome:
-        """Run an activation, and again after copying each large value that it lacks. Its coroutine continues."""
-        sender, receiver = trio.open_memory_channel[Outcome](1)
-        copied: set[str] = set()
-        while True:
-            self._worker.start(assignment, lambda _, outcome: sender.send_nowait(outcome))
-            outcome = await receiver.receive()
-            if not outcome.lacks or outcome.lacks in copied:
-                return outcome
-            copied.add(outcome.lacks)
-            await download_blob(self._reader, outcome.lacks, self._blobs)
 
 
 def _argument_problems(action: PythonAction, function: PythonFunction) -> Sequence[str]:

@@ -255,8 +255,10 @@ class StateReader(ABC):
     async def replay_outline(self, run_id: str) -> ReplayOutline:
         return self._history.replays.outline(self._stored_run(run_id))
 
-    async def trial_input(self, run_id: str, scope: int, start: int) -> TrialInput:
-        return self._history.replays.trial_input(self._stored_run(run_id), scope, start)
+    async def trial_input(
+        self, run_id: str, scope: int, start: int, step: str = "", as_recorded: bool = False
+    ) -> TrialInput:
+        return self._history.replays.trial_input(self._stored_run(run_id), scope, start, step, as_recorded)
 
     async def queues(self) -> Sequence[QueueView]:
         return self._local(self._history.queues(self._now(), self.namespace))

@@ -102,6 +102,7 @@ class WorkerResources:
         self.http_client: HttpClient | None = None  # created lazily
         self.http_client_lock = trio.Lock()
         self.coroutine_cache: AsyncResource | None = None  # the coroutines of async flows, from the first one on
+        self.is_debugging_flows = False  # so their functions may take any time to yield
         self.seen_runs = set[tuple[str, int]]()  # (run id, generation) pairs that have run Python here
 
     async def close(self) -> None:

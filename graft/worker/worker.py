@@ -82,6 +82,7 @@ class Worker:
         self._slots = AttemptSlots(file_slots() if process.app_code is None else math.inf)
         self._unprepared = set(PREPARATIONS)
         self._closing = False
+        self._on_exception: Callable[[BaseException], None] | None = None
 
     @property
     def logs(self) -> LogStore:
@@ -141,6 +142,11 @@ class Worker:
         self._resources.thread_slots.total_tokens = min(limit, settings.threads)
         self._resources.process_slots.limit(limit)
 
+    def debug_flows(self, on_exception: Callable[[BaseException], None]) -> None:
+        """Pass on the exceptions of functions, and let any debugger hold that of a flow for any time."""
+        self._on_exception = on_exception
+        self._resources.is_debugging_flows = True
+
     def running(self) -> int:
         """Return the number of unsettled attempts."""
         return len(self._attempts)
@@ -181,6 +187,8 @@ class Worker:
             outcome = await self._run(attempt)
             if not self._closing:
                 await self._process.report(attempt, outcome)
+            if self._on_exception is not None and attempt.exception is not None:
+                self._on_exception(attempt.exception)
         finally:
             attempt.exception = None  # its frames may refer to the attempt
             del self._attempts[(attempt.assignment.key, attempt.assignment.token)]

@@ -111,7 +111,7 @@ class Cluster:
     async def check(self, app):
         """Return the errors that `graft check --live` finds."""
         self._interface.install(app)
-        checks = await check_app_runs(app._worker_spec(None), self.client, "default")
+        checks = await check_app_runs(app._worker_spec(None), self.client)
         return [check.error.title for check in checks if check.error]
 
 

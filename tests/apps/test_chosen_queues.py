@@ -134,7 +134,7 @@ async def test_the_queue_is_reported_and_paused_and_holds_through_retries_and_a_
         assert "serves the queue slow; run `graft worker --queue slow`" in item.ask
         assert await lengths(client) == {"slow": 1}
         assert (await runs_in(client, "slow"), await runs_in(client, "mail")) == ({run}, set())
-        (verdict,) = await check_app_runs(app._worker_spec(None, is_guarded=True), client, "default")
+        (verdict,) = await check_app_runs(app._worker_spec(None, is_guarded=True), client)
         assert (verdict.run_id, verdict.error) == (run, None)
 
         await client.pause_queue("slow")

@@ -91,7 +91,7 @@ def make_app(data, release, charged, discount_name):
 def problems(app, data):
     async def main():
         with stored_runs(str(data), DEFAULT_TIMEOUT_SECONDS) as reader:
-            return await check_app_runs(app._worker_spec(None, is_guarded=True), reader, "default")
+            return await check_app_runs(app._worker_spec(None, is_guarded=True), reader)
 
     return {check.run_id: check.error.title for check in trio.run(main) if check.error}
 

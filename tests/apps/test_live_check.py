@@ -156,9 +156,9 @@ def check(data, change="", *, is_remote=False):
         if is_remote:
             with short_path(data) as path:
                 async with Client(f"unix:{path}") as client:
-                    return await check_app_runs(spec, client, "default")
+                    return await check_app_runs(spec, client)
         with stored_runs(str(data), DEFAULT_TIMEOUT_SECONDS) as reader:
-            return await check_app_runs(spec, reader, "default")
+            return await check_app_runs(spec, reader)
 
     return {verdict.run_id: verdict for verdict in trio.run(main)}
 
@@ -245,7 +245,7 @@ def test_the_runs_that_need_an_old_branch_are_named(data):
 
 def test_another_namespace_has_no_such_app(data):
     with stored_runs(str(data), namespace="other") as reader, pytest.raises(UnknownFlow, match="has never run"):
-        trio.run(check_app_runs, make_app(data)._worker_spec(None), reader, "other")
+        trio.run(check_app_runs, make_app(data)._worker_spec(None), reader)
 
 
 SHOP = """

@@ -89,7 +89,7 @@ class Shop:
         async def check():
             with short_path(self.data) as path:
                 async with Client(f"unix:{path}") as client:
-                    return await check_app_runs(self.app._worker_spec(None, is_guarded=False), client, "default")
+                    return await check_app_runs(self.app._worker_spec(None, is_guarded=False), client)
 
         return {check.run_id.partition("-")[2]: check.error.title for check in trio.run(check) if check.error}
 

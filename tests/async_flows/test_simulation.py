@@ -148,7 +148,7 @@ def test_a_recorded_run_supplies_mocks(project):
         return subprocess.run(forked(command), capture_output=True, text=True, check=False)
 
     assert graft("run", "flows.py:child", "--vendor", "north", "--id", "real").returncode == 0
-    assert "does not run Python code" in graft("replay", "real").stderr
+    assert "real returns" in graft("replay", "real").stdout
     assert graft("sim", "flows.py:child", "--from", "real", "--save-mocks", "mocks.json", "--seed", "0").returncode == 0
     outputs = []
     simulation = simulate("flows.py:child", seeds=[0], faults=["crash"], mocks="mocks.json")

@@ -151,7 +151,7 @@ def test_commands_that_need_a_static_graph_say_so(graft):
     assert "graft retry RUN --from quote" in graft("run", "flows.py:child", "--vendor", "a", "--from", "quote").err
     workload = graft("runs", "--workload")
     assert (workload.out, "cannot have async flows" in workload.err) == ("", True)
-    replayed = graft("replay", "r")
+    replayed = graft("replay", "r", "--trace")
     assert (replayed.code, "has an async flow" in replayed.err) == (2, True)
 
 

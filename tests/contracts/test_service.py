@@ -553,6 +553,7 @@ async def test_replay_checks_and_apps(harness):
         outline = await reader.replay_outline("r")
         assert (outline.flow, outline.scopes) == ("talk", (0,))
         assert (await reader.trial_input("r", 0, 0)).function == outline.functions[0]
-        for run_id, scope in (("plain", 0), ("r", 7)):
+        assert (await reader.trial_input("plain", 0, 0, "flow", as_recorded=True)).function.path == "flow"
+        for scope, step in ((7, ""), (0, "absent")):
             with pytest.raises(RunConflict):
-                await reader.trial_input(run_id, scope, 0)
+                await reader.trial_input("r", scope, 0, step)

@@ -138,11 +138,13 @@ def unfinished_flows(values: Values, run: int) -> list[Scope]:
     return scopes
 
 
-def current_replay(values: Values, scope: Scope) -> Replay:
+def current_replay(values: Values, scope: Scope, *, as_recorded: bool = False) -> Replay:
     """Return the replay of a flow as it is now. One that has not started gets the history that it would start with."""
     graph = values.graph(scope).static
     journal = values.journal(scope)
     if journal is not None and scope.history is not None:
+        if as_recorded:
+            return Replay(scope, graph, journal.copy(), scope.history)
         return _unfinished_replay(values, scope, graph, journal, scope.history)
     first = len(graph.nodes)
     journal = Journal(first)
@@ -151,12 +153,13 @@ def current_replay(values: Values, scope: Scope) -> Replay:
 
 
 def _unfinished_replay(values: Values, scope: Scope, graph: BlockGraph, journal: Journal, history: History) -> Replay:
-    """Return the replay of a live flow, which is rewound if an exception has parked it."""
-    if scope.parking is None:
+    """Return the replay of a flow that continues. It is rewound if an exception has parked or failed it."""
+    function = values.step(scope.run, scope.no, graph.body[-1])
+    if scope.parking is None and (function is None or function.status != "failed"):
         return Replay(scope, graph, journal.copy(), history)
     steps = (values.step(scope.run, scope.no, ordinal) for ordinal in journal.order())
     calls = {step.ordinal: step for step in steps if step is not None}
-    cause = Cause(scope.parking.position, parking=scope.parking)
+    cause = Cause(history.failed_at if scope.parking is None else scope.parking.position, parking=scope.parking)
     rewound = rewind(journal, calls, cause, lambda step: step.child != NONE, values.clock, values.rules)
     history = history._replace(seen=min(history.seen, rewound.seen), is_rewound=True)
     return Replay(scope, graph, journal.copy(rewound.entries), history)

@@ -18,6 +18,8 @@ _TRAFFIC_METHODS: Final = frozenset(
         "Workflows/StartMany",
         "Workflows/SendBundle",  # It also uploads the large params of a start.
         "Workflows/SaveReceipt",
+        "Workflows/CheckRun",  # `graft check --live` makes this call or the next for each unfinished run.
+        "Workflows/ReadTrial",
         "webhook",
     }
 )

@@ -28,7 +28,9 @@ from graft.transport.calls import Caller
 from graft.transport.methods import METHODS
 from graft.transport.statuses import decode_error
 
-AUDITED: Final = frozenset({"Cluster/Backup", *(name for name, method in METHODS.items() if method.mutates)})
+# These reads reveal secret params, or run code that gets them.
+_SENSITIVE_READS: Final = ("Cluster/Backup", "Workflows/CheckRun", "Workflows/ReadTrial")
+AUDITED: Final = frozenset({*_SENSITIVE_READS, *(name for name, method in METHODS.items() if method.mutates)})
 STARTS: Final = frozenset({"Workflows/Start", "Workflows/StartMany"})
 # These last as long as their caller, so their handler records only the first request, with its argument `audit`.
 SESSIONS: Final = frozenset({"Workflows/Attach"})

@@ -1,4 +1,4 @@
-"""The reads with which another process checks that its code can continue the runs of an app.
+"""The reads with which another process checks that its code can continue the runs of an app, or replays one run.
 
 They keep no state and need no engine, so any member can serve each of them, and so can a data directory without an
 owner. A run may advance between two reads. Within an epoch its journal only grows, and another epoch
@@ -46,20 +46,27 @@ class ReplayReader:
 
     def outline(self, run_id: str) -> ReplayOutline:
         """Return the flows to replay and the functions to look up. Raises RunConflict unless it is an app's run."""
-        run = self._app_run(run_id)
+        run = self._find_run(run_id)
+        if split_app_base(run.base) is None:
+            raise RunConflict(f"run {run.id} does not belong to an app")
         flow = unqualified(run.name)
         if run.status in FINAL:
             return ReplayOutline(flow, is_finished=True)
         scopes = tuple(scope.no for scope in unfinished_flows(self._values, run.no))
         return ReplayOutline(flow, False, scopes, _NeededFunctions(self._view, self._values, run).find())
 
-    def trial_input(self, run_id: str, scope_no: int, start: int) -> TrialInput:
+    def trial_input(self, run_id: str, scope_no: int, start: int, step: str, as_recorded: bool) -> TrialInput:
         """Return the input of a trial whose page begins at the index `start`. Raises RunConflict."""
-        run = self._app_run(run_id)
+        run = self._find_run(run_id)
+        if step:
+            scope_no = self._scope_of_step(run, step)
         scope = self._view.scope(run.no, scope_no) if scope_no < run.next_scope else None
-        if scope is None or scope.of != NONE or not self._values.graph(scope).is_async:
-            raise RunConflict(f"run {run.id} has no async flow in scope {scope_no}", hint="repeat the check")
-        replay = current_replay(self._values, scope)
+        while step and scope is not None and not self._is_async_flow(scope) and scope.parent_scope != NONE:
+            scope = self._values.scope(run.no, scope.parent_scope)
+        if scope is None or not self._is_async_flow(scope):
+            place = f"around {step}" if step else f"in scope {scope_no}"
+            raise RunConflict(f"run {run.id} has no async flow {place}", hint="choose an async sub-flow with `--step`")
+        replay = current_replay(self._values, scope, as_recorded=as_recorded)
         identity = "check/unstarted" if scope.history is None else "check"
         page = trial_page(self._values, self._view, replay, start, identity)
         lookup = TrialLookup(self._values, replay, page)
@@ -69,11 +76,16 @@ class ReplayReader:
         variables = msgspec.json.encode({name: lookup(name) for name in names_read(node)})
         return TrialInput(NeededFunction(path, encode_node(node), block.directory), variables, tuple(lookup.secrets()))
 
-    def _app_run(self, run_id: str) -> Run:
-        run = self._find_run(run_id)
-        if split_app_base(run.base) is None:
-            raise RunConflict(f"run {run.id} does not belong to an app")
-        return run
+    def _scope_of_step(self, run: Run, path: str) -> int:
+        """Return the scope that a step has opened, or else the one that it is in."""
+        key = self._values.paths.resolve(run.no, path)
+        if key is None:
+            raise RunConflict(f"run {run.id} has no step {path}", hint=f"`graft show {unqualified(run.id)}` lists them")
+        step = self._values.step(*key)
+        return key[1] if step is None or step.child == NONE else step.child
+
+    def _is_async_flow(self, scope: Scope) -> bool:
+        return scope.of == NONE and self._values.graph(scope).is_async
 
 
 class _NeededFunctions:

@@ -1,4 +1,4 @@
-"""`graft replay`: replay a recorded run in virtual time."""
+"""`graft replay`: replay the function of an async flow, or a DAG in virtual time."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from attrs import evolve
 
 from graft.api import exit_codes
 from graft.api.protocol import RunReader
-from graft.cli.options.location import location_options
+from graft.api.runs import RunView
+from graft.cli.options.location import location_options, with_app_location
 from graft.cli.options.runs import run_argument
 from graft.cli.options.stale import stale_option
 from graft.cli.read_session import read_or_stale
@@ -41,6 +42,10 @@ from graft.use_cases.simulation.replay_edits import parse_edit, resolve_step_nam
 
 @click.command("replay")
 @run_argument(required=False)
+@click.option("--app", "app_target", metavar="MODULE:APP", help="The code of the app that the run belongs to.")
+@click.option("--flow", metavar="FILE:NAME", help="The code of the async flow, if it is elsewhere or in a script.")
+@click.option("--step", metavar="STEP", help="Replay the async flow around STEP (default: around the failure).")
+@click.option("--pdb", is_flag=True, help="Open the debugger if the async flow raises.")
 @click.option("--until", metavar="STEP", help="Stop when STEP finishes, and show the state of the run.")
 @click.option("--before", metavar="STEP", help="Stop when STEP starts, and show the state of the run.")
 @click.option(
@@ -56,6 +61,10 @@ from graft.use_cases.simulation.replay_edits import parse_edit, resolve_step_nam
 @location_options
 def command(
     run: str | None,
+    app_target: str | None,
+    flow: str | None,
+    step: str | None,
+    pdb: bool,
     until: str | None,
     before: str | None,
     edits: tuple[str, ...],
@@ -66,23 +75,40 @@ def command(
 ) -> int:
     """Replay a run (default: the last) without executing steps or changing any state.
 
-    The engine runs in virtual time with the recorded step durations and outcomes. Use --edit to see what a different
-    outcome would have led to. Exits with 1 if an unedited replay differs from the recording, or if STEP is never
-    reached.
+    The function of an async flow runs in this process, with the recorded results and the code on disk. `breakpoint()`
+    works. Exits with 1 if it raises or differs from its history, and with 0 if it returns or reaches a new call.
+
+    For a DAG, the engine runs in virtual time with the recorded step durations and outcomes. Use --edit to see what a
+    different outcome would have led to. Exits with 1 if an unedited replay differs from the recording, or if STEP is
+    never reached.
     """
     if until is not None and before is not None:
         raise UsageError("--until and --before are mutually exclusive", hint="a replay stops once")
 
-    async def body(source: RunReader) -> RunRecording:
+    from graft.apps.loading import load_app
+    from graft.cli.function_replay import find_code, replay_function
+    from graft.cli.replay_console import ReplayConsole
+
+    console = ReplayConsole()
+    app = None
+    if app_target is not None:
+        with console.installed():  # The app's log handlers keep the streams that they find.
+            app = load_app(app_target)
+        location = with_app_location(click.get_current_context(), location, app._location_arguments)
+
+    async def body(source: RunReader) -> RunView | RunRecording:
         view = await find_run(source, run or "last")
-        if view.templates or has_async_flow(view.plan):
-            raise UsageError(
-                f"run {view.run_id} has an async flow, and `graft replay` does not run Python code",
-                hint=f"`graft events {view.run_id}` shows its history, and `graft sim FLOW` tries other outcomes",
-            )
-        return await read_recording(source, view)
+        return view if view.templates or has_async_flow(view.plan) else await read_recording(source, view)
 
     recording = read_or_stale(location, body, stale=stale, quiet=as_json)
+    if isinstance(recording, RunView):
+        if until or before or edits or trace or stale:
+            problem = f"run {recording.run_id} has an async flow, so --edit, --until, --before, --trace and --stale"
+            raise UsageError(f"{problem} do not apply", hint="`graft sim FLOW` tries other outcomes")
+        code = find_code(recording, app, flow)
+        return replay_function(recording, location, console, code, step or "", pdb=pdb, as_json=as_json)
+    if pdb or step or flow:
+        raise UsageError(f"run {recording.view.run_id} has no async flow, so --flow, --step and --pdb do not apply")
     view = recording.view
     changes = [parse_edit(text, view) for text in edits]
     name = until if before is None else before
