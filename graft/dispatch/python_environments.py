@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 import trio
-from attrs import define, evolve
+from attrs import Factory, define, evolve
 from msgspec.structs import replace
 
 from graft.api.bundles import split_base
@@ -68,6 +68,7 @@ class _Route:
     caller: CallerEnvironment | None
     for_python: CallerEnvironment | None
     for_commands: CallerEnvironment | None
+    activation: dict[str, str] = Factory(dict)  # what `for_commands` adds to the variables of this process
     digest: str = ""
     warning: str = ""  # why the declared environment is not used
     error: UsageError | None = None
@@ -188,7 +189,10 @@ class PythonEnvironments(Stage):
             activated = replace(origin, variables=selected.activate(origin.variables))
             if selected.interpreter:
                 activated = replace(activated, interpreter=os.fsencode(selected.interpreter), import_path=())
+            changed = activated.variables.items() - origin.variables.items()
             for route in routes:
+                if caller is None and not self._is_server:
+                    route.activation = {os.fsdecode(name): os.fsdecode(value) for name, value in sorted(changed)}
                 route.digest, route.flow = selected.digest, f"{route.flow}/{selected.digest}"
                 route.warning = selected.warning
                 if activated != origin:
@@ -264,8 +268,13 @@ class PythonEnvironments(Stage):
         if route.directory and (route.for_python is None or route.for_python.directory != route.directory):
             origin = route.for_python or self._default_environment(namespace_of(assignment.run_id))
             route.for_python = replace(origin, directory=route.directory)
-        environment = route.for_python if isinstance(assignment.node.action, PythonAction) else route.for_commands
-        attempt.assignment, attempt.start = assignment, partial(self._start_here, route, environment)
+        is_python = isinstance(assignment.node.action, PythonAction)
+        environment = for_host = route.for_python if is_python else route.for_commands
+        if route.activation and not (is_python or assignment.workspace.is_read_only):
+            # A command needs only the variables. A host would take time to start, and has no receipts.
+            assignment = replace(assignment, activation=route.activation)
+            for_host = None
+        attempt.assignment, attempt.start = assignment, partial(self._start_here, route, for_host)
         if assignment.job is not None:
             route.for_jobs = route.for_jobs or self._default_environment(namespace_of(assignment.run_id))
             is_local = route.caller is not None or not self._is_server

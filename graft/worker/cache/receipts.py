@@ -103,8 +103,8 @@ class _Surroundings(NamedTuple):
 class _Batch:
     """The shared state of the checks of sibling steps. All of them were ready before the first check began."""
 
-    def __init__(self) -> None:
-        self.environment = decode_environment()
+    def __init__(self, environment: Mapping[str, str]) -> None:
+        self.environment = environment
         self.began_ns = 0
         self.answers: set[bytes] = set()  # those that hold
         self.project = SharedProject()
@@ -113,7 +113,7 @@ class _Batch:
     def surroundings(self, assignment: Assignment, receipt: _Receipt) -> _Surroundings:
         group = (receipt.step_variables, receipt.search_path)
         if group not in self._surroundings:
-            initial = environment_of_run(assignment.run_id, assignment.run_started_ms, assignment.token >> 32)
+            initial = environment_of_run(assignment)
             variables = (inherited_by(assignment, receipt.step_variables, item) for item in (initial, self.environment))
             self._surroundings[group] = _Surroundings(next(variables), next(variables), set())
         return self._surroundings[group]
@@ -221,8 +221,9 @@ class Receipts:
     def _join_batch(self, assignment: Assignment) -> _Batch:
         scope = (assignment.run_id, assignment.token >> 32, *assignment.key[:2])
         batch = self._batches.get(scope)
-        if batch is None or batch.began_ns or batch.environment != decode_environment():
-            batch = self._batches[scope] = _Batch()
+        environment = decode_environment() | assignment.activation
+        if batch is None or batch.began_ns or batch.environment != environment:
+            batch = self._batches[scope] = _Batch(environment)
         return batch
 
     def _find(self, attempt: RunningAttempt, batch: _Batch) -> _Candidate | None:

@@ -14,7 +14,7 @@ import msgspec
 from graft.ids import KeyParts
 from graft.plan.artifacts import files_in, is_stored
 from graft.plan.types import problems
-from graft.worker.assignment import CacheHit
+from graft.worker.assignment import Assignment, CacheHit
 from graft.worker.cache.dependencies import SCRATCH_PREFIX, changed_entries, compare_names, own_paths, parse_dependency
 from graft.worker.cache.inherited_variables import Variables, explain_change
 from graft.worker.cache.installed import Software
@@ -51,9 +51,13 @@ def extent_of(cached: CacheHit) -> Extent:
     return msgspec.msgpack.decode(entry, type=Extent) if entry else Extent()
 
 
-@lru_cache(maxsize=64)
-def environment_of_run(run_id: str, started_ms: int, generation: int) -> dict[str, str]:
+def environment_of_run(step: Assignment) -> dict[str, str]:
     """Return the environment at a run's first cached step. Libraries add to it, but not when their steps hit."""
+    return _first_environment(step.run_id, step.run_started_ms, step.token >> 32) | step.activation
+
+
+@lru_cache(maxsize=64)
+def _first_environment(run_id: str, started_ms: int, generation: int) -> dict[str, str]:
     return inherited_environment()
 
 

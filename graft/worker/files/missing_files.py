@@ -189,7 +189,7 @@ async def check_start(attempt: RunningAttempt) -> None:
     if not isinstance(action, (RunAction, ExecAction)):
         return
     fields = field_values(action, attempt.evaluate)
-    environment = {**os.environ, SCRATCH_VARIABLE: os.fsdecode(workspace.scratch)}
+    environment = {**os.environ, **assignment.activation, SCRATCH_VARIABLE: os.fsdecode(workspace.scratch)}
 
     def check() -> list[MissingFile]:
         command = None
@@ -229,7 +229,7 @@ def _find_obstacle(attempt: RunningAttempt, programs: Iterable[str]) -> str:
     if getattr(attempt.assignment.node.action, "services", ()):
         return "it has services"
     for name in sorted(programs):
-        program = shutil.which(name)
+        program = shutil.which(name, path=attempt.assignment.activation.get("PATH"))
         if os.path.basename(name) in DEBUGGERS or (program and file_tracing.grants_privileges(program)):
             return f"it runs {name}"
     return file_tracing.find_obstacle()

@@ -62,7 +62,7 @@ async def check_namesakes(attempt: RunningAttempt) -> None:
 
     def check() -> None:
         periods = [range(*map(int, line.split())) for line in journal.read_text().splitlines()]
-        for file in CommandFiles(action, fields, assignment.base, os.environ).operands():
+        for file in CommandFiles(action, fields, assignment.base, os.environ | assignment.activation).operands():
             namesake = os.path.join(directory, file.removeprefix(f"{assignment.base}/"))
             if _is_superseded(file, namesake, periods):
                 title = f"a Python step wrote {namesake}, but this command would use the older {file}"

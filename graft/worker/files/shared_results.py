@@ -153,7 +153,7 @@ class SharedResults:
             from graft.worker.cache.command_files import CommandFiles
 
             assert isinstance(action, (RunAction, ExecAction))
-            command = CommandFiles(action, inputs, assignment.base, os.environ)
+            command = CommandFiles(action, inputs, assignment.base, os.environ | assignment.activation)
             files.update(command.operands())
             directories.update(_named_directories(command))
             if not command.programs <= _LISTING_PROGRAMS:

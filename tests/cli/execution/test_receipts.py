@@ -8,6 +8,7 @@ import os
 import shutil
 import sys
 import threading
+import venv
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -15,9 +16,12 @@ import msgspec
 import pytest
 
 from graft.dispatch.hits import Hits
+from graft.dispatch.python_environments import PythonEnvironments
 from graft.engine import hits
 from graft.engine.driver.attempts import SETTLED, SETTLED_BY_KIND
 from graft.platform import file_tracing
+from graft.usercode.environments import selection
+from graft.usercode.environments.selection import PythonEnvironment
 from graft.worker.cache import probes, project, receipts
 from graft.worker.cache.footprint_recorder import FootprintRecorder
 from graft.worker.cache.keys import CacheKey
@@ -343,3 +347,24 @@ def test_a_search_touches_no_path_that_its_receipt_lacks(run, write, monkeypatch
     assert asked <= stored
     expected = {"find_scripts", "find_modules", "read_script", "matching_names", "has_name", "_follow_parents"}
     assert {msgspec.msgpack.decode(question)[0] for question in asked} >= expected
+
+
+def test_environment_that_is_not_activated_costs_no_receipt(run, wide, write, monkeypatch):
+    def install(text):
+        write(".venv/bin/tool", f"#!/bin/sh\necho {text} $VIRTUAL_ENV")
+        Path(".venv/bin/tool").chmod(0o755)
+
+    async def select(*_):
+        return PythonEnvironment(os.path.abspath(".venv/bin/python"), os.path.abspath(".venv/bin"), "digest")
+
+    venv.create(".venv", symlinks=True)
+    monkeypatch.setattr(PythonEnvironments, "_select", select)
+    monkeypatch.setattr(selection, "select_environment", lambda *_, **__: PythonEnvironment())
+    wide("tool", "output = 'text'")
+    install("old")
+    assert run().out == {"a": [f"old {Path.cwd()}/.venv"] * WIDTH}
+    again = run()
+    assert (len(again.hits), again.searched, len(again.bulk)) == (WIDTH, set(), WIDTH - 2)
+    install("new")
+    assert run().out == {"a": [f"new {Path.cwd()}/.venv"] * WIDTH}
+    assert os.environ.get("VIRTUAL_ENV") != f"{Path.cwd()}/.venv"
