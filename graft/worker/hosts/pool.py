@@ -47,12 +47,14 @@ from graft.worker.hosts.environment import HostUser, host_environment, resolve_u
 from graft.worker.hosts.groups import GROW_SECONDS, MAX_FAILED_STARTS, HostGroup, HostKey, Sharing
 from graft.worker.hosts.losses import Suspects, describe_runs, lease_outcome, outcome_without_host, run_ids
 from graft.worker.hosts.run_directory import needs_new_host
+from graft.worker.hosts.spares import Spares
 from graft.worker.logs.store import LogStore
 from graft.worker.processes.supervisor_client import SpawnFailed, SupervisorClient, SupervisorLost, open_supervisor
 from graft.worker.settings import HostSettings
 
 if TYPE_CHECKING:  # most local runs start no host, so the protocol is imported with the first one
-    from graft.worker.hosts.process import HostedAttempt, HostProcess
+    from graft.worker.hosts.process import HostedAttempt, HostProcess, Launch
+    from graft.worker.hosts.wire import Hello
 
 log = logging.getLogger("graft.hosts")
 
@@ -111,6 +113,7 @@ class HostedWorker:
         self._attempts: dict[tuple[StepKey, int], tuple[HostGroup, HostedAttempt]] = {}
         self._groups: dict[HostKey, HostGroup] = {}
         self._suspects = Suspects()
+        self._spares = Spares(guardians) if defers and not on_demand else None  # only on a server
         self._lease: float | None = None
         self._slots: int | None = None  # None uses the configured limit
         self._last_error: str | None = None
@@ -414,6 +417,8 @@ class HostedWorker:
             with self._tasks:
                 async with trio.open_nursery() as self._nursery:
                     self._nursery.start_soon(self._dispatch_loop)
+                    if self._spares is not None:
+                        self._nursery.start_soon(self._spares.run)
                     await self._supervise()
         finally:
             self._finished.set()
@@ -511,28 +516,16 @@ class HostedWorker:
             self._settle(attempt, outcome_without_host(attempt, host, runs, now, is_leased))
 
     async def _start_host(self, group: HostGroup) -> HostProcess:
-        from graft.usercode.importer import is_flow_directory
-        from graft.worker.hosts.process import make_hello, start_host, working_directory
+        from graft.worker.hosts.process import start_host
 
-        settings, caller, user = group.settings, group.key.environment, group.user
-        worker = settings.worker
-        command: Sequence[str] = python_command(*ARGUMENTS) if caller is None else caller.host_command()
-        if worker.is_isolated:  # it stands in for this process
-            hello = make_hello(worker, [entry for entry in sys.path if entry and not is_flow_directory(entry)])
-            variables = with_graft_on_path(os.environ)
-            return await start_host(self._supervisor, variables, working_directory(), hello, command, is_silent=True)
-        if user is not None:
-            worker = attrs.evolve(worker, file_dir=worker.file_dir and user.blob_directory(worker.file_dir))
-            command = user.command(command)
-        umask = None if caller is None else caller.umask
-        hello = make_hello(worker, umask=umask, oom_score_increase=settings.oom_score_increase)
-        if caller is None:
-            variables = host_environment(os.environ, settings.pass_environment, settings.environment, user)
-            return await start_host(self._supervisor, variables, working_directory(), hello, command)
-        added = {**({} if user is None else user.variables), **settings.environment}
-        added.pop("PATH", None)  # the caller's may activate a Python environment
-        variables = caller.variables | {os.fsencode(name): os.fsencode(value) for name, value in added.items()}
-        return await start_host(self._supervisor, variables, caller.host_directory(), hello, command)
+        launch, hello = _describe_host(group)
+        # The other hosts stay when they are idle, or belong to a local command.
+        caller = group.key.environment
+        is_deployed = group.key.sharing in ("shared", "private") and (caller is None or caller.pid == os.getpid())
+        spare = self._spares.take(launch) if self._spares and is_deployed and not group.minimum else None
+        host = spare or await start_host(self._supervisor, launch)
+        host.send(hello)
+        return host
 
     def _start_failed(self, group: HostGroup, reason: str, count: int = 1) -> None:
         if self._is_leased():  # otherwise the supervisor has killed it
@@ -594,6 +587,31 @@ class HostedWorker:
             reason = "the member's lease expired before the step started"
             self._settle(attempt, lease_outcome(attempt.assignment, reason))
         self._wake(group)
+
+
+def _describe_host(group: HostGroup) -> tuple[Launch, Hello]:
+    """Return how to start a host of a group, and its first message."""
+    from graft.usercode.importer import is_flow_directory
+    from graft.worker.hosts.process import Launch, make_hello, working_directory
+
+    settings, caller, user = group.settings, group.key.environment, group.user
+    worker = settings.worker
+    command: Sequence[str] = python_command(*ARGUMENTS) if caller is None else caller.host_command()
+    if worker.is_isolated:  # it stands in for this process
+        hello = make_hello(worker, [entry for entry in sys.path if entry and not is_flow_directory(entry)])
+        return Launch(command, with_graft_on_path(os.environ), working_directory(), is_silent=True), hello
+    if user is not None:
+        worker = attrs.evolve(worker, file_dir=worker.file_dir and user.blob_directory(worker.file_dir))
+        command = user.command(command)
+    umask = None if caller is None else caller.umask
+    hello = make_hello(worker, umask=umask, oom_score_increase=settings.oom_score_increase)
+    if caller is None:
+        variables = host_environment(os.environ, settings.pass_environment, settings.environment, user)
+        return Launch(command, variables, working_directory()), hello
+    added = {**({} if user is None else user.variables), **settings.environment}
+    added.pop("PATH", None)  # the caller's may activate a Python environment
+    variables = caller.variables | {os.fsencode(name): os.fsencode(value) for name, value in added.items()}
+    return Launch(command, variables, caller.host_directory()), hello
 
 
 async def _when_ready(group: HostGroup, host: HostProcess, starting: trio.CancelScope) -> None:

@@ -406,15 +406,17 @@ def working_directory() -> Path:
         return Path("/")
 
 
-async def start_host(
-    supervisor: SupervisorClient,
-    environment: dict[bytes, bytes],
-    directory: Path,
-    hello: wire.Hello,
-    command: Sequence[str],
-    is_silent: bool = False,
-) -> HostProcess:
-    """Start a host in `directory`, without waiting for it to become ready. `is_silent` discards its output.
+class Launch(NamedTuple):
+    """All that a host depends on before its `Hello`. The command selects the interpreter and the user."""
+
+    command: Sequence[str]
+    variables: dict[bytes, bytes]
+    directory: Path
+    is_silent: bool = False  # Its output is discarded.
+
+
+async def start_host(supervisor: SupervisorClient, launch: Launch, *, is_spare: bool = False) -> HostProcess:
+    """Start a host, which then waits for its `Hello`.
 
     Raises SpawnFailed, SupervisorLost or OSError.
     """
@@ -422,15 +424,13 @@ async def start_host(
     with contextlib.ExitStack() as on_failure, theirs:
         on_failure.enter_context(ours)
         flows = on_failure.enter_context(contextlib.closing(FlowTable()))
-        socket.send_fds(ours, [b"\0"], [flows.file.fileno()])
-        with _output(is_silent) as output:
+        socket.send_fds(ours, [bytes([is_spare])], [flows.file.fileno()])
+        with _output(launch.is_silent) as output:
             files = (theirs.fileno(), output.fileno(), output.fileno())
-            process = await supervisor.spawn(command, environment, directory, files)
+            process = await supervisor.spawn(launch.command, launch.variables, launch.directory, files)
         on_failure.pop_all()
     ours.setblocking(False)
-    host = HostProcess(ours, process, flows)
-    host.send(hello)
-    return host
+    return HostProcess(ours, process, flows)
 
 
 def _output(is_silent: bool) -> Any:

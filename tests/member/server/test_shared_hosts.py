@@ -6,7 +6,7 @@ from textwrap import dedent
 import pytest
 
 from graft.dispatch import run_directories
-from graft.worker.hosts import pool
+from graft.worker.hosts import pool, process, spares
 from graft_dsl import compile_file
 from tests.member.server.harness import Field
 from tests.support.waiting import until
@@ -53,6 +53,9 @@ def change_state(how, ctx):
             return how
     os.chdir(".")
     return how
+
+def variable(name):
+    return os.environ.get(name)
 
 def start_printer():
     def run():
@@ -150,6 +153,44 @@ async def test_runs_of_a_version_share_one_host_until_it_is_idle(short_idleness,
     short_idleness()
     await until(lambda: not os.path.exists(f"/proc/{pid}") and not os.listdir(tmp_path / "a/bundles"))
     assert (await output(client, await client.start(plan, bundle=flow)))[1] == "one"
+
+
+async def test_spare_hosts_serve_only_their_own_kind_and_end_with_their_member(flow, tmp_path, monkeypatch):
+    started = {True: [], False: []}
+    start_host = process.start_host
+
+    async def record(supervisor, launch, *, is_spare=False):
+        started[is_spare].append(host := await start_host(supervisor, launch, is_spare=is_spare))
+        return host
+
+    async def run_new_version(step):
+        """Return the run, and the number of hosts that it had to wait for."""
+        cold = len(started[False])
+        plan = shared_plan(flow, f'nodes.a = {{ {step} }}\noutputs.o = "${{ a.out }}"')
+        return await client.wait(await client.start(plan, bundle=flow)), len(started[False]) - cold
+
+    def living_spares():
+        return [host for host in started[True] if not host.process.finished.is_set() and not host.ready.is_set()]
+
+    monkeypatch.setattr(process, "start_host", record)
+    monkeypatch.setattr(spares, "REFILL_SECONDS", 0)
+    field = Field(tmp_path, "a")
+    async with field.open("a", ["a"], **{"engine.lease": "60s"}), field.client() as client:
+        await client.wait(await client.start(shared_plan(flow, "nodes.a.value = 1")))
+        assert not started[True]
+        await run_new_version('python = "shared_tasks:read", with.name = "data"')
+        await until(lambda: len(living_spares()) == 2)
+
+        view, cold_starts = await run_new_version('python = "shared_tasks:write", with.name = "data"')
+        assert (cold_starts, view.steps[0].error.type) == (0, "python.PermissionError")
+
+        await until(lambda: len(started[True]) == 3)
+        monkeypatch.setenv("LANGUAGE", "other")
+        view, cold_starts = await run_new_version('python = "shared_tasks:variable", with.name = "LANGUAGE"')
+        assert (cold_starts, view.outputs) == (1, {"o": "other"})
+        await until(lambda: len(started[True]) == 5)
+        assert len(living_spares()) == 2
+    assert all(host.process.finished.is_set() for host in started[True])
 
 
 @pytest.mark.release
