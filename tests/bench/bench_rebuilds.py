@@ -10,11 +10,13 @@ import os
 import shutil
 import statistics
 import subprocess
+import sys
 import tempfile
 import time
 from pathlib import Path
 
 from tests.bench.trees import python_of
+from tests.compatibility.releases import PREVIOUS
 
 ROUNDS = int(os.environ.get("ROUNDS", "3"))
 SUM = "cat out/* | awk '{ n += $1 } END { print n }' > total"
@@ -61,6 +63,14 @@ OTHER_TOOLS = {
 }
 # The number of files, and the MiB of each.
 WORKLOADS = {"map": (500, 0), "nodes": (500, 0), "wide": (5000, 0), "large": (8, 256)}
+HEADER = '# /// script\n# dependencies = ["trio"]\n# ///\n'  # This interpreter satisfies it.
+MODES = {
+    "traced": [],
+    "untraced": ["env", "GRAFT_OBSERVE=off"],
+    # These are traced too, and their flow declares a Python environment.
+    "activated": ["env", f"PATH={os.path.dirname(sys.executable)}:{os.defpath}"],
+    "unactivated": ["env", f"PATH={os.defpath}"],
+}
 PHASES = ("first build", "unchanged", "one edited")
 
 
@@ -115,15 +125,19 @@ def measure(workload, name, text, command):
 def main():
     parser = argparse.ArgumentParser(prog="python -m tests.bench.bench_rebuilds", description=__doc__)
     parser.add_argument("workloads", nargs="*", help=f"any of {', '.join(WORKLOADS)} (default: all)")
-    parser.add_argument("--release", default="48bfe44c6", metavar="COMMIT", help="the earlier one (default: 0.9.0)")
-    parser.add_argument("--only", choices=["traced", "untraced"], help="leave out the other mode")
+    parser.add_argument("--release", default=PREVIOUS, metavar="COMMIT", help="the earlier one, or an empty string")
+    parser.add_argument("--only", choices=MODES, action="append", help="a mode (default: traced and untraced)")
+    parser.add_argument("--files", type=int, help="the number of small files (default: 500)")
+    parser.add_argument("--no-tools", action="store_true", help="leave out the other tools")
     options = parser.parse_args()
-    pythons = {"this tree": python_of(""), options.release: python_of(options.release)}
+    if options.files:
+        WORKLOADS.update(dict.fromkeys(["map", "nodes"], (options.files, 0)))
+    pythons = {release or "this tree": python_of(release) for release in ("", options.release)}
     for python in pythons.values():  # This writes the bytecode.
         with tempfile.TemporaryDirectory() as temporary:
             Path(temporary, "flow.toml").write_text(NODE.format(0).replace("raw/0", "flow.toml"))
             subprocess.run([*python, "-m", "graft", "run", "flow.toml"], cwd=temporary, capture_output=True, check=True)
-    tools = {name: tool for name, tool in OTHER_TOOLS.items() if shutil.which(tool[2][0])}
+    tools = {name: tool for name, tool in OTHER_TOOLS.items() if shutil.which(tool[2][0]) and not options.no_tools}
     print("| Files | Mode | Phase | " + " | ".join([*pythons, *tools]) + " |")
     print("| --- | --- | --- |" + " ---: |" * (len(pythons) + len(tools)), flush=True)
     others = {}  # by size, since the other tools know neither maps nor modes
@@ -131,10 +145,10 @@ def main():
         size = WORKLOADS[workload]
         if size not in others:
             others[size] = [("", "", "") if workload == "wide" else measure(workload, *tool) for tool in tools.values()]
-        for mode in [options.only] if options.only else ["traced", "untraced"]:
-            variables = ["env", "GRAFT_OBSERVE=off"] if mode == "untraced" else []
-            commands = ([*variables, *python, "-m", "graft", "run", "flow.toml", "-q"] for python in pythons.values())
-            columns = [measure(workload, "flow.toml", render_flow(workload), command) for command in commands]
+        for mode in options.only or ["traced", "untraced"]:
+            commands = ([*MODES[mode], *python, "-m", "graft", "run", "flow.toml", "-q"] for python in pythons.values())
+            text = HEADER * mode.endswith("activated") + render_flow(workload)
+            columns = [measure(workload, "flow.toml", text, command) for command in commands]
             for phase, *figures in zip(PHASES, *columns, *others[size], strict=True):
                 if any(figures):
                     print(f"| {size[0]:,}, {workload} | {mode} | {phase} | {' | '.join(figures)} |", flush=True)
