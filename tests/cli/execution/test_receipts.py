@@ -355,7 +355,7 @@ def test_environment_that_is_not_activated_costs_no_receipt(run, wide, write, mo
         Path(".venv/bin/tool").chmod(0o755)
 
     async def select(*_):
-        return PythonEnvironment(os.path.abspath(".venv/bin/python"), os.path.abspath(".venv/bin"), "digest")
+        return PythonEnvironment(f"{Path.cwd()}/.venv/bin/python", f"{Path.cwd()}/.venv/bin", "digest")
 
     venv.create(".venv", symlinks=True)
     monkeypatch.setattr(PythonEnvironments, "_select", select)
