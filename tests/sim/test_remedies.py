@@ -16,7 +16,7 @@ import pytest
 from graft.platform import file_tracing
 from graft.sim.flow.exploration import named_trial
 from graft.sim.flow.review.records import Tip
-from graft.sim.full import idempotency, interleaving, repetitions
+from graft.sim.full import idempotency, interleaving, repetitions, serial_orders
 from graft.sim.full.imports import confined_imports
 from graft.sim.services.servers import provide_servers
 from tests.sim.real_flows import HEADER, simulator_of, small_working_directory  # noqa: F401
@@ -112,6 +112,23 @@ async def main() -> None:
     await asyncio.gather(branch(), branch())
 """
     return Flow("", code)
+
+
+def sorting(scratch):
+    """Return a map whose items pass their rows through a file."""
+    flow = shell(f"echo $N > {scratch}; sort {scratch} > $N.out")
+    return flow.plus("nodes.a.for_each = ['x', 'y']\nnodes.a.env.N = '${ item }'")
+
+
+def paying_each(key):
+    """Return a flow that pays the sellers who are not marked as paid."""
+    body = f"""
+from urllib.request import Request, urlopen
+for position, name in enumerate(name for name in ('ann', 'bob') if not Path(name).exists()):
+    urlopen(Request('https://bank.example', name.encode(), {{'Idempotency-Key': f'{key}'}})).close()
+    Path(name).touch()
+"""
+    return paying(python(body))
 
 
 def calling_again(second_key):
@@ -255,16 +272,19 @@ EXAMPLES = [
         shell("echo 1 > out", "cat out > copy || true"),
     ),
     ("_BETWEEN_STEPS", racing(READ_AND_WRITE), racing(f"async with lock: {READ_AND_WRITE}")),
-    ("_INSIDE_STEPS", racing("await add()"), racing("await execute('update t set n = n + 1')")),
+    ("INSIDE_STEPS", racing("await add()"), racing("await execute('update t set n = n + 1')")),
     # These races change the number of rows, and so are findings.
     ("_BETWEEN_STEPS", racing(CHECK_AND_INSERT), racing(f"async with lock:\n    {CHECK_AND_INSERT}")),
-    ("_INSIDE_STEPS", racing("await insert_once()"), racing(f"await execute('{INSERT_ONCE}')")),
+    ("INSIDE_STEPS", racing("await insert_once()"), racing(f"await execute('{INSERT_ONCE}')")),
     ("_SAME_KEY", calling_again("b"), calling_again("a")),
+    ("_OWN_FILES", sorting("rows"), sorting("$N.rows")),
+    ("_OWN_KEY", paying_each("{position}"), paying_each("{name}")),
 ]
 WITHOUT_EXAMPLE = {
     "_RULES False",
     "_RULES True",
     "_OUTPUTS",
+    "_NO_FAILOVER",  # See test_outages.py.
     "_CARRY_PROGRESS",  # Its flow never finishes.
     "_IGNORE_VARYING",  # It is for a difference that occurs by chance, and exempts the file from the comparison.
 }
@@ -273,7 +293,8 @@ WITHOUT_EXAMPLE = {
 def remedies():
     """Return the text of each private constant in the modules that advise, by its name and any key."""
     texts = {}
-    for name, value in (vars(idempotency) | vars(interleaving) | vars(repetitions)).items():
+    texts["INSIDE_STEPS"] = interleaving.INSIDE_STEPS
+    for name, value in (vars(idempotency) | vars(interleaving) | vars(repetitions) | vars(serial_orders)).items():
         if re.fullmatch("_[A-Z_]+", name) and isinstance(value, dict):
             texts |= {f"{name} {key}": text for key, text in value.items()}
         elif re.fullmatch("_[A-Z_]+", name) and isinstance(value, str | Tip):
@@ -335,7 +356,7 @@ def test_every_remedy_has_an_example():
     ],
 )
 def test_a_flow_passes_once_its_remedy_is_applied(name, faulty, fixed, tmp_path, monkeypatch):
-    is_race = name.startswith(("_RACE", "_RUN", "_NEEDS", "_BETWEEN", "_INSIDE"))
+    is_race = name.startswith(("_RACE", "_RUN", "_NEEDS", "_BETWEEN", "INSIDE", "_OWN_FILES"))
     with simulating(faulty, tmp_path / "faulty", monkeypatch) as simulator:
         hints = advice_of(simulator, is_race=is_race)
     assert any(remedies()[name] in hint for hint in hints), hints

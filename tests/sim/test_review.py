@@ -450,7 +450,6 @@ STAMP = "@task\ndef stamp(cents: int) -> None:\n    Path(f'{cents}').write_text(
             (BRANCHES.format("await claim(str(cents))"), "", ""),
             (HANDLERS.format("await write(await read() + 1)"), "", "left '1' instead of '2' in total"),
             (HANDLERS.format("async with lock: await write(await read() + 1)"), "", ""),
-            ("await increment.map([1, 2])", INCREMENT, "depends on how tasks interleave"),
             ("await increment.map([1, 2], max_parallel=1)", INCREMENT, ""),
         ],
         in_ci=[0],

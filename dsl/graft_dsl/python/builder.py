@@ -157,7 +157,11 @@ def _record_flow(module: ModuleType, name: str, display_name: str) -> Recording:
         )
     own = {key: candidate for key, candidate in functions.items() if candidate.function.__module__ == module.__name__}
     if not own:
-        raise Misuse("no flow found in this file", "decorate a function with `@flow`", code="GR604")
+        hint = "decorate a function with `@flow`"
+        apps = {id(task.flow.app) for task in vars(module).values() if isinstance(task, AppTask)}
+        if app := next((key for key, value in vars(module).items() if id(value) in apps), ""):
+            hint = f"to simulate or check the tasks of its app, name that instead: `{Path(display_name).stem}:{app}`"
+        raise Misuse("no flow found in this file", hint, code="GR604")
     flows: dict[int, Recording | None] = {}
     recorded = {key: candidate.recorded(flows) for key, candidate in own.items()}
     called = {

@@ -432,13 +432,14 @@ def build_simulation(flow: FlowDecl) -> Simulation:
         declared=frozenset(
             name
             for name, step in steps.items()
-            if _declares_idempotency(step.node) or _is_deduplicated(step.node, sim.get("mock", {}).get(name, {}))
+            if _declares_idempotency(step.node) or _is_deduplicated(step.node, name, sim)
         ),
         runs=tuple(RunSpec(entry["params"], entry.get("after", 0)) for entry in sim.get("runs", ())),
         others=tuple(OtherRunSpec(**entry) for entry in sim["others"]) if "others" in sim else None,
         deployed=tuple(sim["deployed"]) if "deployed" in sim else None,
         overlaps=tuple(sim.get("overlaps", {}).values()),
         base=str(flow.base),
+        honor_keys=tuple(sim.get("honor_keys", ())),
         shared_mocks=flow.shared_mocks,
         environment=build_environment(flow),
         python_results={name: step.node.python_result for name, step in steps.items()},
@@ -465,6 +466,8 @@ def _declares_idempotency(node: NodeDecl) -> bool:
     return "effect" in node.keys or any(f"{node.name}.key" in leaf.parsed.refs for leaf in node.leaves)
 
 
-def _is_deduplicated(node: NodeDecl, mock: dict[str, Any]) -> bool:
+def _is_deduplicated(node: NodeDecl, name: str, sim: dict[str, Any]) -> bool:
     """Return whether the node is an HTTP request to a model that honors idempotency keys."""
-    return node.kind == "http" and mock.get("model") in MODELS and MODELS[mock["model"]].is_idempotent
+    model = sim.get("mock", {}).get(name, {}).get("model")
+    honors_keys = model in sim.get("honor_keys", ()) or (model in MODELS and MODELS[model].is_idempotent)
+    return node.kind == "http" and honors_keys

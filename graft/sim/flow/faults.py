@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, Protocol
 
-from attrs import frozen
+from attrs import Factory, frozen
 
 from graft.plan.sim_settings import (
     FREEZE,
@@ -25,7 +25,7 @@ from graft.sim.faults import Fault, Undo
 from graft.sim.flow.cluster import FlowCluster
 from graft.sim.flow.jobs import MockExecutors
 from graft.sim.flow.steps import PREEMPTION, MockWorker
-from graft.sim.flow.task_faults import PERMANENT, TaskPoint
+from graft.sim.flow.task_faults import PERMANENT, Access, TaskPoint
 from graft.sim.network import PARTITION_SHAPES, RELIABLE, Rates
 from graft.sim.rng import SplitMix, stream
 
@@ -81,6 +81,7 @@ class RunProfile:
         timings: The ways to vary the timing of its real steps that could change its outcome.
         cleanup: The paths of the steps that its async flows awaited in `finally`, `except` or `__aexit__`.
         has_lost_wait: A wait ended without its answer, so other timings would bring other messages.
+        accesses: What its real steps have used, by path and in starting order, if it had no fault inside a task.
     """
 
     point_count: int
@@ -93,6 +94,7 @@ class RunProfile:
     timings: tuple[TaskPoint, ...] = ()
     cleanup: tuple[str, ...] = ()
     has_lost_wait: bool = False
+    accesses: Mapping[str, Sequence[Access]] = Factory(dict)
 
 
 def draw_faults(seed: int, profile: RunProfile, kinds: Sequence[str]) -> tuple[Fault, ...]:

@@ -23,7 +23,7 @@ import msgspec
 from attrs import Factory, define, evolve, frozen
 
 from graft.errors import UsageError
-from graft.plan.sim_settings import MODELS, Simulation, world_name
+from graft.plan.sim_settings import KEYLESS_MODELS, MODELS, Simulation, world_name
 
 _ID_FIELD: Final = re.compile(r"(?i:(?:^|[_-])(?:id|key|ref|reference))$|[a-z]I[dD]$")
 _TARGET_FIELD: Final = re.compile(r"(?i)(?:charge|payment|transaction)(?:_?id)?|message_?id")
@@ -313,6 +313,9 @@ class ServiceModels:
         self._models = {name: make() for name, make in factories.items()}
         self._step_models = {step: mock.model for step, mock in simulation.mocks.items() if mock.model}
         self._targets = {name: UndoTargets() for name in factories if name in MODELS and MODELS[name].checks_undos}
+        self._honors_keys = simulation.honor_keys
+        self._keys = set[tuple[str, str, str]]()  # those that each keyless model has received, with their targets
+        self._ignored_keys = set[str]()  # the keyless models that have received one twice
         self.responses: dict[str, Any] = {}
         self.called, self.unchecked_undos = set[str](), set[str]()
         self.wrong_undos: list[WrongUndo] = []
@@ -325,6 +328,12 @@ class ServiceModels:
         """Pass an effect to a model, by default that of its step. May raise `Declined`."""
         name = model or self.model_of(effect.step)
         self.called.add(world_name(name))
+        if name in KEYLESS_MODELS and effect.hands_on_key and not effect.undoes:
+            if (key := (name, effect.target, effect.key)) in self._keys:
+                if name in self._honors_keys:
+                    return
+                self._ignored_keys.add(name)
+            self._keys.add(key)
         targets = self._targets.get(name)
         if targets is not None and effect.undoes:
             effect = evolve(effect, undoes=self._resolve_undo(targets, effect))
@@ -337,6 +346,16 @@ class ServiceModels:
                 effect.key, _request_fields(effect, url_is_name=effect.method == "PUT" or name == "store")
             )
             targets.add_response(effect.key, answer)
+
+    def ignored_key_hint(self, text: str) -> str:
+        """Return a hint if a model that `text` names, as in `world.mail.sent`, has ignored a repeated key, or ""."""
+        for name in sorted(self._ignored_keys):
+            if f"world.{name}." in text:
+                return (
+                    f"the step sent an idempotency key, but the `{name}` model ignores keys. If your service honors "
+                    f'them, set [sim] honor_keys = ["{name}"]'
+                )
+        return ""
 
     def add_alias(self, key: str, value: Any) -> None:
         """Accept a value as identifying an effect. A mock's `returns` can differ from the model's response."""

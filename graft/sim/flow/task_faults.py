@@ -32,7 +32,7 @@ FILE: Final = "file"  # the prefix of a command's changes to files, as in `crash
 CRASHES: Final = (CRASH, TORN, AFTER)
 CANCEL_AT_END: Final = f"{CANCEL}@end"  # after a step's effect, before its result is recorded
 
-TIMING: Final = "timing"  # the kind of the next five, which only vary what a run without faults may do
+TIMING: Final = "timing"  # the kind of the next five and of a `Pause`, which only vary what a run without faults may do
 SLOW_START: Final = "slow@start"
 SLOW_END: Final = "slow@end"  # between a step's effect and its result
 SLOW_EFFECTS: Final = "slow@effects"  # all tasks pause before each effect
@@ -62,14 +62,48 @@ REQUEST_FAILURES: Final = {
     OUTAGE: f"gets a 503 up to {OUTAGE_REQUESTS} times",
 }
 AFTER_EFFECT: Final = (LOST_RESPONSE, LATE_RESPONSE)
+LASTING: Final = "+"  # the suffix of a failure that all later requests and attempts of the step have too: `reset@1+`
+
+READ: Final = "read"
+WRITE: Final = "write"
+COMMIT: Final = "commit"  # a write that is complete in itself, such as a transaction, a request, or one under a lock
 
 TASK_FAULT_NOUNS: Final = {TASK_CRASH: "crash point", REQUEST_FAILURE: "request failure"}
 PERMANENT: Final = 1000  # a failure count that outlasts any limited retry policy
 LONGEST_OUTAGE: Final = 12  # the failures after which a fault leaves a step that would otherwise retry forever
 _NUMBER: Final = "[1-9][0-9]{0,8}"
 _NAME: Final = re.compile(
-    rf"(.+):({END}|{CRASH}@{FILE}{_NUMBER}|({'|'.join((*CRASHES, *REQUEST_FAILURES))})@({AROUND})?{_NUMBER})"
+    rf"(.+):({END}|{CRASH}@{FILE}{_NUMBER}|({'|'.join((*CRASHES, *REQUEST_FAILURES))})@({AROUND})?{_NUMBER}"
+    rf"|({'|'.join((UNAVAILABLE, *AFTER_EFFECT))})@{_NUMBER}\{LASTING})"
 )
+_PAUSE: Final = re.compile(rf"(.+?):pause@(0|{_NUMBER})=(.+)")
+
+
+class Access(NamedTuple):
+    """A step's use of a file, a database or a service, with a `text` such as `reads rows.csv at etl.py:12`."""
+
+    name: str
+    kind: str  # `READ`, `WRITE` or `COMMIT`
+    text: str
+    is_file: bool = False
+    can_pause: bool = True  # An async task can be suspended only where it awaits something.
+
+
+class Pause(NamedTuple):
+    """An overlap in which the step `second` runs before an access of `first`, or after all if `position` is 0."""
+
+    first: str
+    position: int
+    second: str
+
+    @property
+    def fault(self) -> Fault:
+        return timing_fault(self.first, f"pause@{self.position}={self.second}")
+
+    @classmethod
+    def parse(cls, name: str) -> Pause | None:
+        match = _PAUSE.fullmatch(name)
+        return None if match is None else cls(match[1], int(match[2]), match[3])
 
 
 class TaskPoint(NamedTuple):
@@ -119,7 +153,9 @@ def named_faults(names: Iterable[str]) -> Iterator[Fault]:
     """Yield the faults among `names` that do not depend on a seed."""
     for name in sorted(names):
         path, _, kind = name.rpartition(":")
-        if match := _NAME.fullmatch(name):
+        if (pause := Pause.parse(name)) is not None:
+            yield pause.fault
+        elif match := _NAME.fullmatch(name):
             yield task_fault(match[1], match[2])
         elif path and kind == "step_error":
             yield step_error(path)
@@ -137,6 +173,16 @@ def named_faults(names: Iterable[str]) -> Iterator[Fault]:
             yield Fault(name, name=name)
         elif name == CONCURRENT_RUNS:
             yield Fault(OVERLAPPING_RUNS, name=name)
+
+
+def outage_faults(points: Iterable[TaskPoint]) -> list[Fault]:
+    """Return the faults that let the first request of each site, and all that follow it, fail on every attempt."""
+    faults: dict[tuple[str, str], Fault] = {}
+    for point in points:
+        mode = point.fault.operation.partition("@")[0]
+        if mode in (UNAVAILABLE, *AFTER_EFFECT) and not point.is_in_wrapper:
+            faults.setdefault((mode, point.site), task_fault(point.fault.step, point.fault.operation + LASTING))
+    return [fault for mode in (*AFTER_EFFECT, UNAVAILABLE) for (own, _), fault in faults.items() if own == mode]
 
 
 def sampling_ranks(points: Iterable[TaskPoint]) -> dict[str, tuple[int, ...]]:

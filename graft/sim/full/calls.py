@@ -19,11 +19,15 @@ from weakref import WeakSet
 from attrs import Factory, define
 
 from graft.sim.faults import Fault
-from graft.sim.flow.task_faults import AFTER, AROUND, CRASH, END, FILE, TaskPoint, task_fault
+from graft.sim.flow.task_faults import AFTER, AROUND, CRASH, END, FILE, LASTING, Access, TaskPoint, task_fault
 from graft.sim.full.user_frames import user_frames
 from graft.worker.assignment import Assignment
 
 MAX_REFUSALS: Final = 1000  # effects that a dead task attempts before its thread is abandoned
+MAX_ACCESSES: Final = 1000  # that are recorded for one call
+
+Wait = Callable[[float], bool]
+"""A function that lets other tasks run for a number of seconds, and returns whether that was possible."""
 
 
 class Killed(BaseException):
@@ -58,7 +62,9 @@ class TaskCall:
         error: The exception that it raised, or "". An interrupted call neither returns nor raises.
         disturbance: What the fault did, such as `a crash at etl.py:12, before it commits to shop.db`.
         served: Its position in the recordings, which started at `served_before`.
-        pause: Lets other tasks run for a number of seconds, and returns whether that was possible.
+        accesses: Its uses of files, databases and services, if it has an `on_access`.
+        on_access: Called before each of those takes place.
+        pause: Suspends its thread, if it has one.
         on_strike: Called when its fault is injected.
         on_effect: Called before each effect, other than those that the proxy observes.
         draw_pause: Returns the seconds for which other tasks should run before its next effect or request.
@@ -67,6 +73,7 @@ class TaskCall:
         connections: The database connections that it has used.
         uses_database: Whether it has sent anything to SQLite, DuckDB or a service.
         locks: The descriptors that it has locked.
+        is_locked: Whether a command held a lock at its latest access to a file.
         open_files: The files that it has open for writing.
         has_started_program: Whether it has started a program that cannot be crashed midway.
         changes: The crash points of a traced command, such as `("creating", "rows.csv")`.
@@ -93,13 +100,16 @@ class TaskCall:
     effects: list[Effect] = Factory(list)
     served: Counter[str] = Factory(Counter)
     served_before: Counter[str] = Factory(Counter)
-    pause: Callable[[float], bool] = lambda seconds: False
+    accesses: list[Access] = Factory(list)
+    on_access: Callable[[Wait], None] | None = None
+    pause: Wait = lambda seconds: False
     abandon: Callable[[], None] = lambda: None
     on_strike: Callable[[], None] = lambda: None
     on_effect: Callable[[], None] = lambda: None
     connections: WeakSet[Any] = Factory(WeakSet)
     uses_database: bool = False
     locks: set[int] = Factory(set)
+    is_locked: bool = False
     open_files: set[str] = Factory(set)
     has_started_program: bool = False
     changes: list[tuple[str, str]] = Factory(list)
@@ -110,6 +120,7 @@ class TaskCall:
     requests: int = 0
     refusals: int = 0
     is_in_wrapper: bool = False
+    is_async: bool = False
     _effect_counts: Counter[str] = Factory(Counter)  # by the prefix of their positions
     _pending: str = ""  # the description of a crash at the next line
     _lock: threading.RLock = Factory(threading.RLock)
@@ -156,6 +167,14 @@ class TaskCall:
             self._crash_at_next_line(frames, effect.describe_crash(mode))
         return mode if mode in modes else ""
 
+    def access(self, access: Access, wait: Wait | None = None, frames: list[FrameType] | None = None) -> None:
+        """Announce an access, before which the call may be paused. Another thread must pass its own `wait`."""
+        if self.on_access is not None and len(self.accesses) < MAX_ACCESSES:
+            line = _line_of(list(user_frames()) if frames is None else frames)
+            can_pause = wait is not None or not self.is_async
+            self.accesses.append(access._replace(text=f"{access.text}{line}", can_pause=can_pause))
+            self.on_access(wait or self.pause)
+
     def record(self, text: str, frames: list[FrameType], *modes: str) -> tuple[Effect, str]:
         """Number an effect of the user's `frames`. Return it, and the mode of the fault that is due there, or ""."""
         prefix = AROUND if self.is_in_wrapper else ""
@@ -165,7 +184,7 @@ class TaskCall:
             position = f"{prefix}{self._effect_counts[prefix]}"
             effect = Effect(text, _line_of(frames) or self.definition, modes, position)
             self.effects.append(effect)
-            return effect, mode if due_at == position else ""
+            return effect, mode if due_at.removesuffix(LASTING) == position else ""
 
     def strike(self, disturbance: str) -> None:
         self.disturbance = disturbance

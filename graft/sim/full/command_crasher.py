@@ -2,6 +2,9 @@
 
 It is a process of its own because it waits for all its tracees. It starts anew for each command, so it imports little.
 A call at which the command is killed never takes effect. SIGTERM kills the command wherever it is.
+
+On request, it also announces each access to a file, and waits for a reply. That pauses the command: the call has not
+taken effect yet, and its other processes stop at their next one.
 """
 
 from __future__ import annotations
@@ -26,13 +29,21 @@ _DELETIONS: Final = tuple(SYSTEM_CALLS[name] for name in ("unlink", "unlinkat", 
 
 
 class Request(NamedTuple):
-    """A command. Only its changes below `root` count, and it is killed before number `crash_at`, unless that is 0."""
+    """A command. Only its changes below `root` count, and it is killed before number `crash_at`, unless that is 0.
+
+    Its first `accesses` to files are announced, except in the directories with the names `unshared`. If it `may_pause`,
+    each says whether the command holds a lock.
+    """
 
     argv: list[str]
     variables: dict[str, str]
     root: str
     crash_at: int
     timeout_seconds: float
+    temporary: str
+    unshared: frozenset[str]
+    accesses: int
+    may_pause: bool
 
 
 class Report(NamedTuple):
@@ -53,12 +64,20 @@ class Report(NamedTuple):
     is_complete: bool
 
 
-def main(requests: int, reports: int) -> None:
+def shared_name(path: str, root: str, temporary: str) -> str:
+    """Return the name of a file or directory below the working directory or the temporary one, or else ""."""
+    if f"{path}/".startswith(f"{root}/"):
+        return os.path.relpath(path, root)
+    return f"$TMPDIR{path.removeprefix(temporary)}" if path.startswith(f"{temporary}/") else ""
+
+
+def main(requests: int, reports: int, replies: int) -> None:
     """Serve one request. The command inherits the standard streams and the working directory."""
     with open(requests, "rb") as stream:
         request = Request(*marshal.load(stream))
     os.set_inheritable(reports, False)
-    _Tracer(request, reports).run()
+    os.set_inheritable(replies, False)
+    _Tracer(request, reports, replies).run()
     os._exit(0)
 
 
@@ -83,9 +102,11 @@ def _start(request: Request) -> tuple[int, int]:
 
 
 class _Tracer:
-    def __init__(self, request: Request, reports: int) -> None:
+    def __init__(self, request: Request, reports: int, replies: int) -> None:
         self._request = request
         self._reports = reports
+        self._replies = replies
+        self._accesses_left = request.accesses
         self._tracees = Tracees()
         self._changes: list[tuple[str, str]] = []
         self._writes: dict[str, int] = {}  # the length of the current series, by file
@@ -150,9 +171,36 @@ class _Tracer:
             self._is_complete = False
             return None
         flags = os.O_CREAT | os.O_TRUNC if call.action == "write" else self._tracees.flags(call)
-        if call.action == "open" and not flags & (os.O_ACCMODE | os.O_CREAT):
+        is_read = call.action == "open" and not flags & (os.O_ACCMODE | os.O_CREAT)
+        if is_read and not self._accesses_left:
             return None
         path = self._path(call.path)
+        if is_read:
+            self._announce("reads", path)
+            return None
+        if call.action == "rename":
+            self._announce("moves", self._path(call.source))
+            self._announce("replaces", path)
+        elif call.action in ("open", "write"):
+            # SQLite opens its database for writing, whatever the statement.
+            self._announce("opens" if flags & os.O_TRUNC or not flags & os.O_RDWR else "reads", path)
+        elif call in _DELETIONS:
+            self._announce("deletes", path)
+        elif call.action not in ("data", "patch") and not os.path.lexists(path):
+            self._announce("creates", path)
+        elif call.action == "data" and self._writes.get(self._name(path), 0) + 1 in _COUNTED_WRITES:
+            self._announce("writes to", path)
+        return self._change(call, path, flags)
+
+    def _announce(self, verb: str, path: str) -> None:
+        name = self._accesses_left and shared_name(path, self._request.root, self._request.temporary)
+        if name and self._request.unshared.isdisjoint(name.split("/")):
+            self._accesses_left -= 1
+            is_locked = self._request.may_pause and self._tracees.hold_lock()
+            os.write(self._reports, marshal.dumps((verb, name, is_locked)))
+            os.read(self._replies, 1)
+
+    def _change(self, call: SystemCall, path: str, flags: int) -> tuple[str, str] | None:
         name = self._name(path)
         if call.action == "rename":
             source = self._name(self._path(call.source))

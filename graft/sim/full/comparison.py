@@ -76,11 +76,15 @@ def excerpt(text: str, start: int = 0) -> str:
 
 @define
 class Comparison:
-    """The differences, and the parts that differ but cannot be judged: `unstable` ones, and `unknown` formats."""
+    """The differences, and the parts that differ but cannot be judged: `unstable` ones, and `unknown` formats.
+
+    `varying` has an example from each part in which some words have matched anything.
+    """
 
     differences: list[Difference] = Factory(list)
     unstable: list[str] = Factory(list)
     unknown: list[str] = Factory(list)
+    varying: dict[str, str] = Factory(dict)
 
 
 def compare(references: Sequence[Snapshot], actual: Snapshot, unfinished: Container[str] = ()) -> Comparison:
@@ -130,6 +134,11 @@ def _compare_parts(
             comparison.unstable.append(names[key])
         elif (examples := _mismatch([contents.items for contents in expected], found.items)) is not None:
             comparison.differences.append(Difference(names[key], first, found, *examples))
+        elif not any(contents.items == first.items for contents in expected[1:]):
+            common = _common_words(contents.items for contents in expected)
+            masked = (_mask(item, common) for item in sorted(first.items))
+            if example := next((item for item in masked if ANY in item), ""):
+                comparison.varying[key] = excerpt(example)
     return directories
 
 

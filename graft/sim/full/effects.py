@@ -22,8 +22,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from graft.sim.flow.task_faults import TORN
+from graft.sim.flow.task_faults import COMMIT, READ, TORN, WRITE, Access
 from graft.sim.full.calls import Killed, TaskCall
+from graft.sim.full.command_crasher import shared_name
 from graft.sim.full.sandbox import (
     PROGRAM_EVENTS,
     WRITE_FLAGS,
@@ -33,7 +34,7 @@ from graft.sim.full.sandbox import (
     sqlite3,
     unconfined,
 )
-from graft.sim.full.scratch import ScratchView
+from graft.sim.full.scratch import TOOL_DIRECTORIES, ScratchView
 from graft.sim.full.user_frames import is_library_import
 from graft.sim.patches import Replacement
 
@@ -72,6 +73,29 @@ class EffectObserver:
         location = Path(os.path.normpath(absolute_path(path, dir_fd)))
         return str(location.relative_to(self._view.cwd)) if location.is_relative_to(self._view.cwd) else ""
 
+    def _access(self, call: TaskCall, verb: str, path: Any, dir_fd: int | None = None) -> None:
+        """Announce the use of a file that other tasks may share, as they do `tempfile`'s directory."""
+        if call.on_access is None or is_library_import():
+            return
+        location = os.path.normpath(absolute_path(path, dir_fd))
+        name = shared_name(location, str(self._view.cwd), str(self._view.temporary))
+        if name and name not in self.logs and TOOL_DIRECTORIES.isdisjoint(Path(name).parts):
+            kind = READ if verb == "reads" else COMMIT if call.locks else WRITE
+            call.access(Access(name, kind, f"{verb} {name}", is_file=True))
+
+    def _audit_access(self, call: TaskCall, event: str, args: tuple[Any, ...]) -> None:
+        if event == "open" and not isinstance(args[0], int):
+            self._access(call, "opens" if args[2] & WRITE_FLAGS else "reads", args[0])
+        elif event in ("os.scandir", "os.listdir"):
+            self._access(call, "reads", "." if args[0] is None else args[0])
+        elif event == "os.rename":
+            self._access(call, "moves", args[0], args[2])
+            self._access(call, "replaces", args[1], args[3])
+        elif event in ("os.remove", "os.rmdir"):
+            self._access(call, "deletes", *args)
+        elif event == "os.mkdir" and not os.path.lexists(absolute_path(args[0], args[-1])):
+            self._access(call, "creates", args[0], args[-1])
+
     def _announce(self, call: TaskCall, text: str, name: str, *, creates: bool = False) -> None:
         if not name or name in self.logs:
             call.check_alive()
@@ -86,6 +110,7 @@ class EffectObserver:
 
     def audit(self, call: TaskCall, event: str, args: tuple[Any, ...]) -> None:
         """Observe an event that the sandbox allows."""
+        self._audit_access(call, event, args)
         if event == "open":
             if args[2] & WRITE_FLAGS and not isinstance(args[0], int) and not os.path.isdir(args[0]):
                 self._open(call, args[0], args[2])
@@ -173,6 +198,7 @@ class EffectObserver:
 
         def write(data: Any) -> int:
             if (call := writer()) is not None:
+                self._access(call, "writes to", self._view.cwd / name)
                 prefix = _torn(bytes(data), is_append="a" in raw.mode)
                 if call.before(f"writes to {name}", *[TORN] * bool(prefix)):
                     os.write(raw.fileno(), prefix)
@@ -212,9 +238,13 @@ class EffectObserver:
             try:
                 if (keyword := _keyword(statement)) in _COMMITS or not (own.in_transaction or keyword in _READS):
                     if keyword != "rollback":
+                        call.access(Access(name, COMMIT, f"commits to {name}"))
                         self._announce(call, f"commits to {name}", name)
                 elif keyword != "rollback":
                     if not own.in_transaction:
+                        if keyword in ("select", "begin"):
+                            kind, verb = (READ, "reads") if keyword == "select" else (WRITE, "starts a transaction in")
+                            call.access(Access(name, kind, f"{verb} {name}"))
                         call.on_effect()
                     call.check_alive()
             except Killed:
@@ -261,7 +291,10 @@ def _duckdb_method(owner: Any, name: str) -> Callable[..., Any]:
             is_sql = isinstance(query, str) and name != "append"
             keywords = [_keyword(part) for part in str(query).split(";")] if is_sql else [name]
             if "commit" in keywords or not (connection in _duckdb_transactions or {*keywords} <= {*_READS, "rollback"}):
+                call.access(Access("DuckDB", COMMIT, "commits to DuckDB"))
                 call.before("commits to DuckDB")
+            elif connection not in _duckdb_transactions:
+                call.access(Access("DuckDB", READ, "reads DuckDB"))
             call.check_alive()
             for keyword in keywords:
                 if keyword == "begin":
@@ -281,7 +314,7 @@ def holds_lock(call: TaskCall) -> bool:
             return True
         if isinstance(connection, TrackedConnection) and _is_locked(connection.file):
             return True
-    return bool(call.locks)
+    return bool(call.locks) or call.is_locked
 
 
 def _is_locked(database: str) -> bool:

@@ -43,7 +43,7 @@ from graft.sim.flow.task_faults import END, SLOW_EFFECTS
 from graft.sim.flow.verdict.invented import invented_params, unmatched_params_gap
 from graft.sim.flow.world import FlowWorld
 from graft.sim.full.asyncio_loop import virtual_loop
-from graft.sim.full.calls import TaskCall
+from graft.sim.full.calls import TaskCall, Wait
 from graft.sim.full.changes import MAX_CALLS, ChangeRecorder
 from graft.sim.full.effects import EffectObserver
 from graft.sim.full.fakes import FakeObserver
@@ -51,6 +51,7 @@ from graft.sim.full.http.clients import client_replacements
 from graft.sim.full.http.router import HttpRouter
 from graft.sim.full.imports import import_callable
 from graft.sim.full.memory import TaskMemory
+from graft.sim.full.overlap import Overlap
 from graft.sim.full.protection import SERVICES_HINT, Refusals, denied_by_kernel, is_supervised
 from graft.sim.full.real_files import find_open_database, is_ignored
 from graft.sim.full.sandbox import OperationBlocked, Sandbox, project_modules, unconfined
@@ -132,6 +133,7 @@ class FinishedRun:
     arrivals: Arrivals
     errors: Mapping[CallKey, str]
     order: tuple[str, ...]
+    overlap: Overlap | None
 
 
 class RunEnvironment:
@@ -144,6 +146,8 @@ class RunEnvironment:
         paused: The threads of the calls that are paused.
         services: The run's use of PostgreSQL and Redis, if the flow declares any.
         memory: The module variables of the tasks, if the trial aims to crash one after its last line.
+        overlap: The schedule of the two steps that the trial overlaps, if it does.
+        is_surveyed: Whether the run may be searched for further faults, because it has none inside a task.
         finished: The final state of the run. Call `finish` first.
     """
 
@@ -164,6 +168,11 @@ class RunEnvironment:
         self.router = HttpRouter(world, sandbox, Sources(self.clock, self._rng("apps")), self._variables)
         self.router.deletes_once = self._script.deletes_once
         self.memory = self._task_memory()
+        self.overlap = None
+        if (pause := world.trial.pause) is not None:
+            self.overlap = Overlap(pause, world, partial(self._capture, is_early=True), self.clock.now)
+        has_task_fault = any(fault.kind in TASK_FAULTS for fault in world.trial.faults)
+        self.is_surveyed = world.trial.only is not None and not has_task_fault
         self._patches = client_replacements(imports=bool(self._settings.routes))
         self._cleanup = ExitStack()
         self.calls: list[TaskCall] = []
@@ -269,6 +278,8 @@ class RunEnvironment:
         with trio.move_on_after(MAX_TURN_SECONDS):
             for key in list(self._turns)[: list(self._turns).index(call.key)] if call.key in self._turns else ():
                 await self._turns[key].wait()
+        if self.overlap is not None:
+            await self.overlap.take_turn(call)
         faults = (fault for fault in trial.faults if fault.kind in TASK_FAULTS and trial.takes(fault.name))
         call.fault = next(
             (fault for fault in faults if fault.step == path and fault.name not in self.world.injected), None
@@ -284,6 +295,8 @@ class RunEnvironment:
         if (timing := self.world.review.timing) is not None and timing.operation == SLOW_EFFECTS:
             call.draw_pause = lambda: TURN_SECONDS
         call.on_effect = partial(self._before_effect, call)
+        if self.overlap is not None or (self.is_surveyed and not self._is_reference):
+            call.on_access = partial(self._before_access, call)
         self.calls.append(call)
         self.latest[call.key] = call
         with unconfined():
@@ -327,6 +340,8 @@ class RunEnvironment:
         finally:
             self.observer.stamp(self.clock.now())
             self._turns.get(call.key, trio.Event()).set()
+            if self.overlap is not None:
+                self.overlap.finish(call)
             if (call.has_returned or call.disturbance) and (refusal := self._refusals[call.key].describe()):
                 self.world.covered.gaps.add(
                     Gap("real", call.name, f"`{call.name}` carried on after {refusal}", SERVICES_HINT)
@@ -365,6 +380,14 @@ class RunEnvironment:
         if seconds := call.draw_pause():
             self.observer.stamp(self.clock.now())
             call.pause(seconds)
+
+    def _before_access(self, call: TaskCall, wait: Wait) -> None:
+        def stamp_and_wait(seconds: float) -> bool:
+            self.observer.stamp(self.clock.now())
+            return wait(seconds)
+
+        if self.overlap is not None:
+            self.overlap.reach(call, stamp_and_wait)
 
     def _struck(self, call: TaskCall) -> None:
         assert call.fault is not None
@@ -598,6 +621,7 @@ class RunEnvironment:
             self.world.pacer.arrivals,
             {key: call.error for key, call in self.latest.items() if call.error},
             tuple(dict.fromkeys(call.name for call in self.calls)),
+            self.overlap,
         )
         self.world.covered.returned.update(call.name for call in self.calls if call.has_returned)
         self.world.covered.raised.update(call.name for call in self.latest.values() if call.error)
@@ -626,6 +650,7 @@ class RunEnvironment:
         world.task_points = tuple(
             point for call in self.calls for point in call.points(has_unseen_effects=has_unseen_effects)
         )
+        world.accesses = {call.path: call.accesses for call in self.calls}
         if native and not programs:
             text = "the native code that writes files was interrupted only before and after"
             world.covered.gaps.add(

@@ -140,6 +140,7 @@ async def _run_step(
             arguments = await bind_arguments(attempt, bound, function, resolve_task)
             context = (arguments[1] or await make_context(attempt, function, arguments[0])) if wrappers else None
         invoke: Callable[[], Any] = partial(function.call, *arguments)
+        call.is_async = function.is_async
         thread = None if function.is_async else TaskThread(call, environment.paused)
         if context is not None:
             call.is_in_wrapper = True
@@ -151,7 +152,7 @@ async def _run_step(
             invoke = partial(AsyncioCall(virtual_loop().enter(sandbox), attempt, function).run, invoke)
         elif thread is not None:
             invoke = partial(thread.run, invoke)
-        result = await _observe(environment, call, invoke, step_code, is_async=function.is_async)
+        result = await _observe(environment, call, invoke, step_code)
         with unconfined(), step_code:
             return await unpack_result(attempt, function, result, resolve_task)
 
@@ -222,8 +223,6 @@ async def _observe(
     call: TaskCall,
     invoke: Callable[[], Awaitable[Any]],
     step_code: _StepCode,
-    *,
-    is_async: bool = False,
 ) -> Any:
     """Await the step's code, and record how it ends."""
     tracer, on_strike = sys.gettrace(), call.on_strike
@@ -231,7 +230,7 @@ async def _observe(
 
         def strike() -> None:
             on_strike()
-            if call.is_killed and is_async:  # its other tasks would keep waiting
+            if call.is_killed and call.is_async:  # its other tasks would keep waiting
                 scope.cancel()
 
         call.on_strike = strike
@@ -252,6 +251,8 @@ async def _observe(
         await trio.lowlevel.checkpoint()
         raise TaskCrashed
     call.has_returned = error is None or isinstance(error, (Skip, StepSkipped))
+    if environment.overlap is not None and call.has_returned:
+        environment.overlap.note_result(call, result.value if isinstance(result, outcome.Value) else error)
     if isinstance(error, Endless):
         result = outcome.Error(error := TimeoutError("it waits forever"))
     if isinstance(error, Exception) and not call.has_returned:

@@ -34,10 +34,12 @@ MAX_BLOCKED_CHECKS: Final = 60
 class TaskThread:
     """The thread of one call. `paused` is shared by all threads of a run.
 
-    The proxy pauses it too, from the thread of the link on which the task awaits a response.
+    The proxy pauses it too, from the thread of the link on which the task awaits a response. If the call blocks for
+    `patience_seconds` of real time, a paused one continues.
     """
 
-    def __init__(self, call: TaskCall, paused: list[TaskThread]) -> None:
+    def __init__(self, call: TaskCall, paused: list[TaskThread], patience_seconds: float = 0.0) -> None:
+        self._patience_seconds = patience_seconds
         self._call, self._paused = call, paused
         self._turn, self._yielded = threading.Semaphore(0), threading.Semaphore(0)
         self._ident: int | None = None
@@ -92,7 +94,8 @@ class TaskThread:
         self._awaited = None
 
     def _pause(self, seconds: float) -> bool:
-        if threading.get_ident() != self._ident or not self.take_pause():
+        # The requests of a command arrive in the threads of its proxy.
+        if (threading.get_ident() != self._ident and not self._call.is_command) or not self.take_pause():
             return False
         self.yield_turn(seconds)
         return True
@@ -148,7 +151,8 @@ class TaskThread:
             is_blocked = -cpu_seconds + (cpu_seconds := time.process_time()) < IDLE_CPU_SECONDS
             is_blocked = is_blocked and not (self._services is not None and self._services.is_busy)
             checks = checks + 1 if is_blocked else 0
-            if is_blocked and self._paused and not self._call.has_started_program:
+            is_stuck = is_blocked and checks * CHECK_SECONDS >= self._patience_seconds
+            if is_stuck and self._paused and (self._call.is_command or not self._call.has_started_program):
                 self._paused[0].hurry()  # it may hold a `threading.Lock`
             elif checks == MAX_BLOCKED_CHECKS:
                 self._call.is_killed, self._pauses_left = True, 0

@@ -5,7 +5,7 @@ Each connection has a `Link`, a `WireProtocol` and a thread, so a protocol is or
     def serve(self):
         while True:
             request = self._read_request()  # calls `link.receive` until the request is complete
-            link.pause()
+            link.pause(COMMIT if is_write(request) else READ)
             verdict = link.announce(f"writes to {link.variable}") if is_write(request) else Verdict.PROCEED
             if verdict is Verdict.CRASH_AFTER or not link.is_dead:
                 response = self._exchange(request)  # on `link.upstream`
@@ -70,7 +70,7 @@ class Sender(Protocol):
 
     def announce(self, text: str) -> Verdict: ...
 
-    def pause(self, link: Link) -> None: ...
+    def pause(self, link: Link, kind: str) -> None: ...
 
     def wait(self, link: Link, seconds: float) -> bool: ...
 
@@ -185,13 +185,13 @@ class Link:
         """
         return Verdict.PROCEED if self.sender is None else self.sender.announce(text)
 
-    def pause(self) -> None:
-        """Let other tasks run first, if this run interleaves them. Check `is_dead` afterwards.
+    def pause(self, kind: str) -> None:
+        """Announce an access of some `Access.kind`, before which other tasks may run. Check `is_dead` afterwards.
 
         Call it only while the client waits for a response, and not for a request that only a new connection sends.
         """
         if self.sender is not None:
-            self.sender.pause(self)
+            self.sender.pause(self, kind)
 
     def wait(self, seconds: float) -> bool:
         """Let other tasks run for a virtual duration, and return whether that was possible. Check `is_dead` afterwards.

@@ -19,7 +19,7 @@ from inspect import CO_ASYNC_GENERATOR, CO_COROUTINE
 from types import FrameType
 from typing import Any, Final, Protocol
 
-from graft.sim.flow.task_faults import AFTER, CRASH
+from graft.sim.flow.task_faults import AFTER, COMMIT, CRASH, READ, WRITE, Access
 from graft.sim.full.calls import MAX_REFUSALS, Killed, TaskCall
 from graft.sim.full.user_frames import frames_of_task, is_user_frame
 from graft.sim.services.links import Activity, Link, Verdict
@@ -29,6 +29,7 @@ MAX_ERRORS: Final = (
     2 * MAX_REFUSALS
 )  # for a dead task that is not traced, and so cannot be abandoned outside its driver
 MAX_STEP_SECONDS: Final = 5.0  # in real time, for a coroutine to suspend after it has sent a request
+_VERBS: Final = {READ: "reads", WRITE: "writes to", COMMIT: "commits to"}
 _WRAPPERS: Final = ("coroutine_wrapper", "async_generator_asend", "async_generator_athrow")
 
 
@@ -87,7 +88,10 @@ class BlockingSender:
             self._abandon()
         return self.call.refusals <= MAX_ERRORS
 
-    def pause(self, link: Link) -> None:
+    def pause(self, link: Link, kind: str) -> None:
+        if self.call.on_access is not None and not self.is_dead:
+            access = Access(link.variable, kind, f"{_VERBS[kind]} {link.variable}")
+            self.call.access(access, partial(self._pause, link), self._user_frames())
         if not self.is_dead and (seconds := self.call.draw_pause()):
             self._pause(link, seconds)
 
@@ -97,8 +101,8 @@ class BlockingSender:
     def give_up(self, reason: str, hint: str) -> None:
         self._scheduler.reject(self.call, reason, hint)
 
-    def _pause(self, link: Link, seconds: float) -> None:
-        pass
+    def _pause(self, link: Link, seconds: float) -> bool:
+        return False
 
     def _abandon(self) -> None:
         """Stop a dead task that keeps sending requests, by ending its connection."""
@@ -145,10 +149,9 @@ class ThreadSender(BlockingSender):
         if not self._thread.is_cancelled:  # otherwise its result is ignored
             super().give_up(reason, hint)
 
-    def _pause(self, link: Link, seconds: float) -> None:
+    def _pause(self, link: Link, seconds: float) -> bool:
         # The driver holds a lock on the connection, for which another task would wait in real time.
-        if not link.is_shared and self._thread.take_pause():
-            self.wait(link, seconds)
+        return not link.is_shared and self._thread.take_pause() and self.wait(link, seconds)
 
     def _abandon(self) -> None:
         self._thread.give_up_turn()
@@ -173,9 +176,8 @@ class CoroutineSender(BlockingSender):
         self._scheduler.park(link, seconds)
         return True
 
-    def _pause(self, link: Link, seconds: float) -> None:
-        if self.finished.is_set():
-            self._scheduler.park(link, seconds)
+    def _pause(self, link: Link, seconds: float) -> bool:
+        return self.finished.is_set() and self.wait(link, seconds)
 
     def _is_in_blocking_call(self) -> bool:
         """Return whether the user's code has called a plain function, which means a synchronous driver."""

@@ -24,7 +24,7 @@ from graft.errors import UsageError
 from graft.sim.apps import load_django_project
 from graft.sim.flow.advice import Advice
 from graft.sim.flow.counterexamples import replay_command
-from graft.sim.flow.coverage import CoverageReport, omission_notes, shared_disk_notes
+from graft.sim.flow.coverage import CoverageReport, omission_notes, shared_disk_notes, varying_notes
 from graft.sim.flow.exploration import explore, named_trial
 from graft.sim.flow.invariants import Finding
 from graft.sim.flow.review.records import UNREPEATABLE, Tip
@@ -150,6 +150,7 @@ class TierRuns:
         notes = (
             *omission_notes(plan, self.compiled.declared.root.nodes),
             *shared_disk_notes(plan, self.simulator.scenario.simulation, self.simulator.baseline.coverage),
+            *varying_notes(self.simulator.scenario.simulation, [sweep.coverage for sweep in sweeps]),
         )
         return evolve(self.simulator.coverage_report(*sweeps), notes=notes)
 
@@ -344,7 +345,7 @@ def _simulate_compiled(flow: str, compiled: Compiled, options: SimulationOptions
         if baseline.findings:  # the flow fails even without faults
             return _report_run(flow, tier, baseline, baseline.findings[:1], reporter)
     if options.real and options.seeds is SEEDS:
-        seed_count = max(first.simulator.seeds_for_tasks + EXTRA_SEEDS, len(first.simulator.targeted_trials))
+        seed_count = max(first.simulator.seeds_for_tasks + EXTRA_SEEDS, first.simulator.seeds_for_targets)
         options = evolve(options, seeds=SEEDS[:seed_count])
     return _sweep(flow, tiers, options, reporter)
 

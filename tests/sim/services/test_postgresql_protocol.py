@@ -49,7 +49,7 @@ class ScriptedTask:
     def receive(self, link):
         pass
 
-    def pause(self, link):
+    def pause(self, link, kind):
         pass
 
     def wait(self, link, seconds):

@@ -49,7 +49,7 @@ class FakeTask:
     def receive(self, link):
         pass
 
-    def pause(self, link):
+    def pause(self, link, kind):
         pass
 
     def refuse(self):

@@ -29,6 +29,7 @@ from graft.sim.flow.task_faults import (
     SLOW_END,
     SLOW_START,
     TIMING,
+    Pause,
     timing_fault,
 )
 from graft.sim.heap import MICRO
@@ -184,6 +185,8 @@ class Reviewer:
             for answer in self.messages.further_signals(attempt.assignment.key[0]):
                 self._log(f"another signal `{answer.signal}` arrives during `{path}`", fault=fault.name)
                 self._cluster.submit(answer, lambda applied: None)
+        elif (pause := Pause.parse(fault.name)) is not None:
+            self._log(f"`{path}` will pause while `{pause.second}` runs", fault=fault.name)
         elif fault.operation == SLOW_EFFECTS:
             self._log("the tasks that run together take turns at each effect", fault=fault.name)
         elif fault.operation in (SLOW_START, SLOW_BRANCH):

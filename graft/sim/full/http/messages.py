@@ -10,6 +10,9 @@ from urllib.parse import parse_qsl, urlsplit
 import msgspec
 from attrs import field, frozen
 
+from graft.sim.flow.task_faults import COMMIT, READ, Access
+
+READS: Final = ("GET", "HEAD", "OPTIONS")
 DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 FRAMING: Final = ("connection", "content-length", "transfer-encoding")
 
@@ -44,6 +47,14 @@ class Request:
     def location(self) -> str:
         """The URL without its query, which may hold credentials."""
         return self.url.partition("?")[0]
+
+    @property
+    def origin(self) -> str:
+        return "/".join(self.location.split("/")[:3])
+
+    @property
+    def access(self) -> Access:
+        return Access(self.origin, READ if self.method in READS else COMMIT, self.operation)
 
     @property
     def operation(self) -> str:

@@ -25,6 +25,7 @@ from graft.sim.flow.models import Declined, StepEffect
 from graft.sim.flow.review.records import Tip
 from graft.sim.flow.task_faults import (
     AFTER_EFFECT,
+    LASTING,
     LATE_RESPONSE,
     LOST_RESPONSE,
     OUTAGE,
@@ -35,16 +36,17 @@ from graft.sim.flow.task_faults import (
     UNAVAILABLE,
 )
 from graft.sim.flow.world import FlowWorld
-from graft.sim.full.calls import Effect, TaskCall
+from graft.sim.full.calls import TaskCall
+from graft.sim.full.comparison import Difference
 from graft.sim.full.http.asgi import AppServer
-from graft.sim.full.http.messages import Request, Response, Unanswered, normalize_url
+from graft.sim.full.http.messages import READS, Request, Response, Unanswered, normalize_url
+from graft.sim.full.http.outages import Outage
 from graft.sim.full.imports import import_callable
 from graft.sim.full.sandbox import Sandbox
 from graft.sim.full.snapshots import Contents, Snapshot, snapshot_value
 from graft.sim.in_process.nondeterminism import ModuleState, TaskSources
 
 HINT: Final = "in [sim.http], route the URL to a `model`, `recording` or `app` that can answer it"
-READS: Final = ("GET", "HEAD", "OPTIONS")
 SERVICE_UNAVAILABLE: Final = Response(503, [("content-type", "text/plain")], b"Service Unavailable")
 _DISTINCT_KEYS: Final = "give each request its own key that is the same in every attempt, such as "
 
@@ -133,8 +135,10 @@ class Recording:
 # Routing
 
 
-def describe_failure(effect: Effect, mode: str) -> str:
-    return f"a failed request{effect.line}: {effect.text.removeprefix('sends ')} {REQUEST_FAILURES[mode]}"
+def describe_failure(call: TaskCall, mode: str) -> str:
+    effect = call.effects[-1]
+    text = f"a failed request{effect.line}: {effect.text.removeprefix('sends ')} {REQUEST_FAILURES[mode]}"
+    return f"{text}, on every attempt" if call.fault is not None and call.fault.operation.endswith(LASTING) else text
 
 
 def _public_attributes(value: Any) -> dict[str, Any]:
@@ -158,6 +162,8 @@ class HttpRouter:
         deletes_once: Whether a step that repeats a DELETE gets a 404. An app always gives its own response.
         repeated_delete: The first call to which that applies, or would apply.
         repeated_posts: The URL of a POST that a command has repeated without an idempotency key, by step name.
+        reused_keys: The steps of which a retry has sent another request with the key of an earlier attempt.
+        accepted: The requests that have changed a service, or may have.
     """
 
     def __init__(self, world: FlowWorld, sandbox: Sandbox, sources: TaskSources, variables: ModuleState) -> None:
@@ -175,15 +181,21 @@ class HttpRouter:
         self.deletes_once = False
         self.repeated_delete: TaskCall | None = None
         self.repeated_posts: dict[str, str] = {}
+        self.reused_keys = set[str]()
+        self.accepted: list[tuple[TaskCall, Request]] = []
+        self.outage = Outage(world)
         self._posts: list[tuple[TaskCall, Request]] = []  # of commands
         self._deletes: list[tuple[str, Request]] = []  # Each has the path of its step.
-        self._keyed_requests: dict[tuple[TaskCall, str, str], Request] = {}  # The strings are the route and the key.
+        # The first use of each idempotency key, by step, route and key.
+        self._keyed_requests: dict[tuple[object, str, str], tuple[TaskCall, Request]] = {}
 
     def send(self, call: TaskCall, request: Request) -> Response:
         """Answer a request, fail it with an OSError, or abort the simulation."""
         modes = [mode for mode in REQUEST_FAILURES if request.method not in READS or mode not in AFTER_EFFECT]
-        if mode := call.before(request.operation, *modes):
-            call.strike(describe_failure(call.effects[-1], mode))
+        call.access(request.access)
+        if due := call.before(request.operation, *modes):
+            call.strike(describe_failure(call, due))
+        if mode := self.outage.failure(call, request, due):
             self._outages[call, request.location] = {UNAVAILABLE: 1, OUTAGE: OUTAGE_REQUESTS}.get(mode, 0)
         with self._lock:
             response = SERVICE_UNAVAILABLE
@@ -208,18 +220,22 @@ class HttpRouter:
         """Say how to give a request an answer."""
         if self._route(request) is not None:
             return HINT
-        origin = "/".join(request.location.split("/")[:3])
         # The suggestion must not fail a correct flow. `store` accepts repeated writes, unless their keys differ.
         service = 'model = "store"'
         if request.method in READS:
             service = 'recording = "api.har"'
         elif request.method in CREATING and request.idempotency_key:
             service = 'model = "payments"'
-        return f'add a route to a `model`, a `recording` (a HAR file) or an `app`:\n[sim.http."{origin}"]\n{service}'
+        table = f'[sim.http."{request.origin}"]'
+        return f"add a route to a `model`, a `recording` (a HAR file) or an `app`:\n{table}\n{service}"
 
     def is_recorded(self, name: str) -> bool:
         """Return whether a part of the state consists of the requests to a recording."""
         return name in self._writes
+
+    def holds(self, difference: Difference) -> bool:
+        """Return whether a part of the state is changed through HTTP requests."""
+        return difference.file in self.app_files if difference.file else difference.actual.unit != "file"
 
     def close(self) -> None:
         for name, app in self._apps.items():
@@ -264,6 +280,7 @@ class HttpRouter:
                 return Response.of_json(404, {"error": "http.404"})
         response = self._call_service(route, call, request)
         if request.method not in READS and response.status < 300:
+            self.accepted.append((call, request))
             self._track_deletes(call, request)
             self._check_key(route, call, request)
             if call.is_command and request.method == "POST":
@@ -292,11 +309,16 @@ class HttpRouter:
 
     def _check_key(self, route: HttpRoute, call: TaskCall, request: Request) -> None:
         """Give a tip if a call has used this idempotency key for another request."""
-        # After a fault, this may be a retry that differs only in a timestamp or a multipart boundary.
-        if not request.idempotency_key or call.disturbance:
+        if not request.idempotency_key:
             return
-        first = self._keyed_requests.setdefault((call, route.prefix, request.idempotency_key), request)
-        if not first.is_equivalent(request):
+        key = (call.key, route.prefix, request.idempotency_key)
+        sender, first = self._keyed_requests.setdefault(key, (call, request))
+        if first.is_equivalent(request):
+            return
+        if sender is not call:
+            self.reused_keys.add(call.name)
+        # After a fault, this may be a retry that differs only in a timestamp or a multipart boundary.
+        elif not call.disturbance:
             message = (
                 f"`{call.name}` sends two different requests to {route.prefix} with the same idempotency key, "
                 "so the service may ignore or reject the second"

@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
+from graft.sim.flow.task_faults import COMMIT, READ, WRITE
 from graft.sim.services.links import Link, Verdict
 from graft.sim.services.postgresql import messages
 from graft.sim.services.postgresql.backend import CRASHED, Backend
@@ -272,7 +273,7 @@ class PostgresqlProtocol:
         is_simple = request.kind != messages.EXECUTE
         if statement.uses_tables and not self._has_paused:
             self._has_paused = True
-            self._link.pause()
+            self._link.pause(READ if statement.words[:1] == ("select",) else WRITE)
         verdict = self._judge(statement, is_simple=is_simple)
         if self._has_failed:
             return
@@ -308,7 +309,7 @@ class PostgresqlProtocol:
         if not self._link.is_dead and self._link.sender is not None:
             rows = self._run_own(HAS_WRITTEN, is_simple=is_simple)
             if rows and rows[0].body.endswith(b"t"):
-                self._link.pause()
+                self._link.pause(COMMIT)
                 return self._announce()
         return Verdict.CRASH_BEFORE if self._link.is_dead and not self._has_failed else Verdict.PROCEED
 

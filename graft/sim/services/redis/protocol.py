@@ -11,6 +11,7 @@ import math
 from typing import Any, Final
 
 from graft.sim.flow.cluster import EPOCH_MS
+from graft.sim.flow.task_faults import COMMIT, READ
 from graft.sim.services.links import Link, Verdict, is_ready
 from graft.sim.services.redis import virtual
 from graft.sim.services.redis.blocking import as_polling
@@ -86,7 +87,7 @@ class RedisProtocol:
         if self._queued is not None and name != "EXEC":
             return self._forward(name, command)[1]
         if self._is_write(name, command) or (name in self._commands.reads and not self._lacks_script(command)):
-            self._link.pause()
+            self._link.pause(COMMIT if self._is_write(name, command) else READ)
         if name in self._commands.blocking:
             return self._poll(name, command)
         return self._execute(name, command)[1]
