@@ -223,6 +223,8 @@ class Worker:
             has_ended = outcome.status in ("succeeded", "failed", "skipped")
             if attempt.footprint is not None and has_ended and not outcome.footprint:
                 outcome = replace(outcome, footprint=await attempt.footprint.finish(outcome))
+            if assignment.workspace.reports_appends and has_ended and attempt.may_have_written and not outcome.appended:
+                outcome = replace(outcome, appended=await attempt.files.find_appended())
             if is_real and outcome.written is None and assignment.app is None:
                 outcome = replace(outcome, written=written_paths(attempt, outcome))
         finally:

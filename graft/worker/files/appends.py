@@ -12,12 +12,18 @@ import re
 import zlib
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from pathlib import Path
-from typing import Any, Final, NamedTuple
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from graft.plan.actions import Action, ExecAction, RunAction
+from graft.plan.actions import ExecAction, RunAction
+from graft.plan.artifacts import SCRATCH_VARIABLE
 from graft.platform.files import read_file
+from graft.worker.assignment import ANY_FILE, MAX_WRITTEN_PATHS, Assignment
 from graft.worker.cache.file_references import normalize
+from graft.worker.workspace import SCRATCH_ROOT
+
+if TYPE_CHECKING:
+    from graft.worker.cache.command_files import CommandFiles
 
 TAIL_BYTES: Final = 16 * 1024
 _MODE: Final = r"""(?:open\((?:.*, *)?|mode *= *)["']{}[bt+]*["']"""
@@ -44,25 +50,50 @@ class FileTail(NamedTuple):
         return False
 
 
-def append_predicate(
-    action: Action, inputs: Mapping[str, Any], base: Path, function: Callable[..., Any] | None
-) -> Callable[[str], bool]:
-    """Return a test of whether a step appears to append to a file without resetting or touching it first."""
-    source, command = "", None
-    with suppress(OSError, TypeError):  # there is no source
-        if function is not None:
-            source = inspect.getsource(function)
-        elif isinstance(action, (RunAction, ExecAction)):
-            from graft.worker.cache.command_files import CommandFiles
+class Appends:
+    """The files to which a step appears to append, without resetting or touching them first."""
 
-            command = CommandFiles(action, inputs, base, os.environ)
-            scripts = (reference.path for reference in command.references if reference.role == "code")
-            sources = (os.fsdecode(read_file(script)) for script in scripts if script.suffix == ".py")
-            source = "\n".join([command.inline_code, *sources])
-    python_appends = _APPENDS.search(source) is not None and _PREPARES.search(source) is None
+    def __init__(self, assignment: Assignment, inputs: Mapping[str, Any], function: Callable[..., Any] | None) -> None:
+        self._assignment = assignment
+        self._command: CommandFiles | None = None
+        self._has_python_appends = False
+        action = assignment.node.action
+        with suppress(OSError, TypeError):  # there is no source
+            if function is not None:
+                self._has_python_appends = _function_appends(function)
+            elif isinstance(action, (RunAction, ExecAction)):
+                from graft.worker.cache.command_files import CommandFiles
 
-    def appends_to(file: str) -> bool:
-        use = command and command.first_use(normalize(file))
-        return use == "append" if use else python_appends
+                environment = {**os.environ, SCRATCH_VARIABLE: os.fsdecode(assignment.workspace.scratch)}
+                command = self._command = CommandFiles(action, inputs, assignment.base, environment)
+                scripts = (reference.path for reference in command.references if reference.role == "code")
+                sources = (os.fsdecode(read_file(script)) for script in scripts if script.suffix == ".py")
+                self._has_python_appends = _source_appends("\n".join([command.inline_code, *sources]))
 
-    return appends_to
+    def includes(self, file: str) -> bool:
+        use = self._command and self._command.first_use(normalize(file))
+        return use == "append" if use else self._has_python_appends
+
+    def names(self) -> tuple[bytes, ...]:
+        """Return the existing ones among the run's own files, as in `Outcome.appended`."""
+        workspace = self._assignment.workspace
+        named = () if self._command is None else self._command.appended_files()
+        files = {os.fsencode(os.path.realpath(file)) for file in named}
+        if self._has_python_appends or len(files) > MAX_WRITTEN_PATHS:
+            return (ANY_FILE,)
+        roots = {b".": workspace.bundle, SCRATCH_ROOT: workspace.scratch}
+        return tuple(
+            name + file.removeprefix(root)
+            for name, root in roots.items()
+            for file in files
+            if root and file.startswith(root + b"/")
+        )
+
+
+@lru_cache(maxsize=256)
+def _function_appends(function: Callable[..., Any]) -> bool:
+    return _source_appends(inspect.getsource(function))
+
+
+def _source_appends(source: str) -> bool:
+    return _APPENDS.search(source) is not None and _PREPARES.search(source) is None

@@ -34,7 +34,7 @@ from graft.plan.artifacts import (
 from graft.plan.error_types import MISSING_FILES
 from graft.worker.failures import AttemptLost, StepFailure, UnstorableResult
 from graft.worker.files.access import AbandonFlag, evaluate_path, in_thread, is_os_safe, read_chunks
-from graft.worker.files.appends import append_predicate
+from graft.worker.files.appends import Appends
 from graft.worker.files.artifact_patterns import evaluate_pattern, written_part
 from graft.worker.files.file_clock import file_clock_ns
 from graft.worker.files.output_claim import ClaimedPaths, OutputClaim
@@ -179,12 +179,18 @@ class StepFiles:
             raise AttemptLost("shortage", f"cannot lock the step's output paths: {error}") from None
 
     def _appends_to(self, file: str) -> bool:
-        return not file.endswith(SHARED_BY_DESIGN) and self._append_predicate(file)
+        return not file.endswith(SHARED_BY_DESIGN) and self._appends.includes(file)
+
+    async def find_appended(self) -> tuple[bytes, ...]:
+        """Return the value of `Outcome.appended` for a step that has run."""
+        if self._attempt.assignment.node.kind == "python":  # A thread would cost more than many a task.
+            return Appends(self._attempt.assignment, {}, self.function).names()
+        inputs = self._inputs
+        return await in_thread(lambda: Appends(self._attempt.assignment, inputs, None).names(), AbandonFlag())
 
     @cached_property
-    def _append_predicate(self) -> Callable[[str], bool]:
-        assignment = self._attempt.assignment
-        return append_predicate(assignment.node.action, self._inputs, assignment.base, self.function)
+    def _appends(self) -> Appends:
+        return Appends(self._attempt.assignment, self._inputs, self.function)
 
     @cached_property
     def _inputs(self) -> dict[str, Any]:

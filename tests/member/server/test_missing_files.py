@@ -126,6 +126,24 @@ async def test_equal_growth_is_a_conflict_that_an_append_does_not_hide(cluster):
             await flows.client.read_final_file(view.run_id, rows.sha256)
 
 
+async def test_equal_appends_are_a_conflict_even_if_they_create_the_file(cluster):
+    async def count(load, name="new"):
+        return await flows.run(f"""
+            nodes.load = {{ for_each = [1, 2, 3], {load}, affinity.spread = "members" }}
+            nodes.count = {{ needs = ["load"], run = 'cat {name}' }}
+            outputs.read = "${{ count.out }}"
+        """)
+
+    async with cluster() as flows:
+        (flows.directory / "load.sh").write_text('echo row >> "$GRAFT_SCRATCH/new"')
+        (flows.directory / "rows.py").write_text("def load():\n    with open('new', 'a') as f:\n        f.write('row')")
+        assert "load" in parked(await count('run = "echo row >> new"'))
+        assert "load" in parked(await count('run = "sh load.sh"', "$GRAFT_SCRATCH/new"))
+        assert "load" in parked(await count('python = "rows:load"'))
+        # Each of these copies is complete.
+        assert read_by(await count('run = "echo a > new; echo b >> new; echo c >> other"')) == "a\nb"
+
+
 async def test_a_run_stays_where_its_absolute_paths_are_valid(cluster):
     async with cluster(**{"resources.total": 1}) as flows:
         view = await flows.run("""
