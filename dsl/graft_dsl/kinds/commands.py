@@ -120,16 +120,5 @@ def check_output(checks: CheckContext, block: BlockDecl, node: NodeDecl, default
         requirement, hint = FILE_OUTPUTS[output]
         report.error("GR019", f'`output = "{output}"` requires {requirement}', (*node.at, "output"), suggestion=hint)
     elif output == "files" and "output_path" in node.keys:  # otherwise already reported
-        _check_pattern(checks, node)
+        check_patterns(checks, node, "output_path", [node.keys["output_path"]])
     return OUTPUT_TYPES[output]
-
-
-def _check_pattern(checks: CheckContext, node: NodeDecl) -> None:
-    """Require a constant pattern, so that run-time data cannot choose which files are stored."""
-    pattern = node.keys["output_path"]
-    if isinstance(pattern, str):
-        check_patterns(checks, node, "output_path", [pattern])
-    else:
-        message = '`output = "files"` requires a pattern without `${…}`'
-        hint = "write the files to a directory with a fixed name"
-        checks.flow.report.error("GR014", message, (*node.at, "output_path"), suggestion=hint)

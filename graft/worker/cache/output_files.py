@@ -57,7 +57,7 @@ async def put_outputs_in_place(
     records = declared_files(attempt, cached.value)
     abandoned = AbandonFlag()
     access = attempt.resources.file_systems.access
-    pattern = _own_pattern(attempt)
+    pattern = attempt.files.own_pattern()
 
     async def check_additions() -> str | None:
         if pattern is None:
@@ -84,7 +84,7 @@ async def put_outputs_in_place(
 
 async def list_other_files(attempt: RunningAttempt, value: bytes | None) -> KeyParts:
     """Return the dependencies that list the matches of `output_path` which are not in the result of a finished step."""
-    pattern = _own_pattern(attempt)
+    pattern = attempt.files.own_pattern()
     if pattern is None:
         return ()
     start_recording_periods(attempt.assignment)
@@ -93,11 +93,6 @@ async def list_other_files(attempt: RunningAttempt, value: bytes | None) -> KeyP
     if len(others) > MAX_OTHER_FILES:
         return ()
     return ((_PRESENT, b""), *((_PRESENT + short_digest(name), b"") for name in others))
-
-
-def _own_pattern(attempt: RunningAttempt) -> OutputPath | None:
-    """Return the pattern in `output_path`, unless the items of a map or a loop share it, and add files in turn."""
-    return None if "[" in attempt.assignment.path else attempt.files.output_pattern()
 
 
 def _other_files(pattern: OutputPath, records: _Records) -> dict[str, str]:

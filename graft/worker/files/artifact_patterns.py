@@ -1,4 +1,4 @@
-"""Evaluation of the templates in `artifacts`."""
+"""Evaluation of the templates in `artifacts`, and in the `output_path` of several files."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from graft.worker.failures import StepFailure
 from graft.worker.files.access import is_os_safe, relative_if_inside
 
 
-def evaluate_pattern(pattern: str | Tree, evaluate: Callable[[Tree], Any], directory: Path) -> str:
+def evaluate_pattern(pattern: str | Tree, evaluate: Callable[[Tree], Any], directory: Path, key: str) -> str:
     """Return a glob pattern in which interpolated values match only themselves. Raises StepFailure."""
     if isinstance(pattern, str):
         return pattern
@@ -27,12 +27,12 @@ def evaluate_pattern(pattern: str | Tree, evaluate: Callable[[Tree], Any], direc
         if part[0] == "const" and isinstance(part[1], str):
             text += part[1]
         else:
-            text += _escape(evaluate(part))
+            text += _escape(evaluate(part), key)
     if not text or not is_os_safe(text):
-        raise StepFailure("expression", f"`artifacts` must be a path, got {text!r}")
+        raise StepFailure("expression", f"`{key}` must be a path, got {text!r}")
     text = relative_if_inside(text, directory)
     if os.path.isabs(below_scratch(text) or text) or os.pardir in text.split("/"):
-        title = f"`artifacts` is outside the step's working directory: {text}"
+        title = f"`{key}` is outside the step's working directory: {text}"
         raise StepFailure("expression", title, "use a relative path without `..`")
     return text
 
@@ -47,10 +47,10 @@ def written_part(pattern: str | Tree) -> str:
     return ""
 
 
-def _escape(value: Any) -> str:
+def _escape(value: Any, key: str) -> str:
     value = displayed(value)
     if not isinstance(value, (str, int, float)):
-        raise StepFailure("expression", f"a value in `artifacts` must be a string or a number, got {kind(value)}")
+        raise StepFailure("expression", f"a value in `{key}` must be a string or a number, got {kind(value)}")
     text = value if isinstance(value, str) else msgspec.json.encode(value).decode()
     # Escaping the dollar sign keeps a value from naming the scratch directory.
     return glob.escape(text).replace("$", "[$]")

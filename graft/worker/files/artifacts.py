@@ -121,11 +121,9 @@ class StepFiles:
         attempt, action = self._attempt, self._attempt.assignment.node.action
         paths = [path for locations in self._artifact_paths for path in locations]
         paths += (OutputPath(os.getcwd(), name) for name in stored if is_os_safe(name))
-        output, build_inputs = getattr(action, "output", ""), ""
-        if output in ("file", "files") and (
-            name := evaluate_path(attempt, getattr(action, "output_path", None), "output_path")
-        ):
-            paths.append(self._output_path(attempt.assignment.base, name, is_pattern=output == "files"))
+        build_inputs = ""
+        if output := self.output_pattern() or self._output_file():
+            paths.append(output)
             from graft.worker.files.incremental_commands import is_incremental
 
             build_inputs = ascii(self._inputs) if is_incremental(action, self._inputs) else ""
@@ -214,12 +212,25 @@ class StepFiles:
 
     def output_pattern(self) -> OutputPath | None:
         """Return the `output_path` of a step with `output = "files"`. Raises StepFailure."""
-        assignment = self._attempt.assignment
-        action = assignment.node.action
-        if getattr(action, "output", "") != "files":
+        pattern = self._declared_path("files")
+        if not pattern:
             return None
-        name = evaluate_path(self._attempt, getattr(action, "output_path", None), "output_path")
-        return None if name is None else self._output_path(assignment.base, name)
+        base = self._attempt.assignment.base
+        name = evaluate_pattern(pattern, self._attempt.evaluate, base, "output_path")
+        return self._output_path(base, name, written=written_part(pattern))
+
+    def own_pattern(self) -> OutputPath | None:
+        """Return the `output_pattern`, unless the items of a map or a loop share it, and add files in turn."""
+        is_shared = "[" in self._attempt.assignment.path and isinstance(self._declared_path("files"), str)
+        return None if is_shared else self.output_pattern()
+
+    def _output_file(self) -> OutputPath | None:
+        name = evaluate_path(self._attempt, self._declared_path("file"), "output_path")
+        return self._output_path(self._attempt.assignment.base, name, is_pattern=False) if name else None
+
+    def _declared_path(self, output: str) -> str | Tree | None:
+        action = self._attempt.assignment.node.action
+        return getattr(action, "output_path", None) if getattr(action, "output", "") == output else None
 
     def _output_path(
         self, directory: Path, name: str, *, is_pattern: bool = True, written: str | None = None
@@ -248,7 +259,7 @@ class StepFiles:
                     directories.append(Path.cwd())
         locations = []
         for pattern in node.artifacts:
-            name = evaluate_pattern(pattern, self._attempt.evaluate, directory)
+            name = evaluate_pattern(pattern, self._attempt.evaluate, directory, "artifacts")
             paths = (self._output_path(base, name, written=written_part(pattern)) for base in directories)
             locations.append(list(dict.fromkeys(paths)))
         return locations
@@ -301,11 +312,11 @@ class StepFiles:
             size += len(chunk)
         return {"path": name, "size": size, "sha256": digest.hexdigest()}
 
-    async def store_outputs(self, pattern: str | None) -> list[dict[str, Any]]:
-        """Store the files that match `pattern` in the flow's directory, and return their references sorted by name."""
-        if pattern is None:
+    async def store_outputs(self) -> list[dict[str, Any]]:
+        """Store the files that match `output_path`, and return their references sorted by name."""
+        if (pattern := self.output_pattern()) is None:
             raise StepFailure("output_schema", '`output = "files"` requires a pattern')
-        return await self._store_matching("output_path", [[self._output_path(self._attempt.assignment.base, pattern)]])
+        return await self._store_matching("output_path", [[pattern]])
 
     async def store_artifacts(self) -> None:
         """Store the files that match the node's `artifacts`. Raises StepFailure."""
