@@ -13,7 +13,13 @@ pytestmark = pytest.mark.pure
 
 # The records are shared with a member's own hosts. List here the additions that only those need: raising the version
 # for them would make a new worker refuse the previous release's server.
-UNUSED_BY_APPS = (":has_commands ", ":reports_appends ", "Outcome field appended ", "ParamHistory field 2:")
+UNUSED_BY_APPS = (
+    ":has_commands ",
+    ":reports_appends ",
+    "Outcome field appended ",
+    "CacheHit field follows_change ",
+    "ParamHistory field 2:",
+)
 # An older worker ignores these, and so keeps its earlier rules. An older member omits them.
 OPTIONAL_FOR_APPS = (":has_guard_rules ", "ErrorRecord field members ", "Activation field is_bug ")
 RELEASED = (Path(__file__).parent / "protocol" / f"{PREVIOUS_PROTOCOL}.txt").read_text().splitlines()

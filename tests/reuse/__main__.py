@@ -14,7 +14,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 from tests.reuse.oracle import Violation
-from tests.reuse.seeds import WIDE, check_seed
+from tests.reuse.seeds import CHANNELS, WIDE, check_seed
 from tests.support.forking import enable_forking
 
 FRESH_SEEDS = 1_000_000
@@ -28,7 +28,9 @@ def main() -> int:
     choice.add_argument("--fresh", action="store_true", help="start at a random seed, and run until the budget ends")
     parser.add_argument("--budget", type=float, default=math.inf, metavar="SECONDS", help="start no seed after this")
     parser.add_argument("--compare", action="store_true", help="repeat each history without receipts")
-    parser.add_argument("--wide", action="store_true", help="run only the seeds with wide nodes, which always compare")
+    family = parser.add_mutually_exclusive_group()
+    family.add_argument("--wide", action="store_true", help="run only the seeds with wide nodes, which always compare")
+    family.add_argument("--channels", action="store_true", help="run only the seeds with effects outside the project")
     options = parser.parse_args()
     if options.seed is not None:
         seeds = range(options.seed, options.seed + 1)
@@ -37,8 +39,9 @@ def main() -> int:
         seeds = range(first, first + FRESH_SEEDS)
     else:
         seeds = range(*map(int, options.seeds.split(":")))
-    if options.wide:
-        seeds = seeds[(WIDE - seeds.start) % 16 :: 16]
+    if options.wide or options.channels:
+        remainder = WIDE if options.wide else CHANNELS
+        seeds = seeds[(remainder - seeds.start) % 16 :: 16]
     with ExitStack() as cleanup:
         enable_forking(SimpleNamespace(add_cleanup=cleanup.callback))
         return sweep(seeds, options.budget, compares=options.compare)

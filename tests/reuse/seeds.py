@@ -7,6 +7,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from random import Random
 
+from tests.reuse.channels import check_channel_seed
 from tests.reuse.flows import generate_flow
 from tests.reuse.harness import Project
 from tests.reuse.histories import Command, History, generate_history
@@ -17,6 +18,7 @@ from tests.reuse.wide import check_wide_seed
 # The seed's remainder selects these themes, so that they leave the flows of the other seeds and of `spread.py` alone.
 CACHE_THEMES = {1: "variable", 2: "gap", 3: "status file", 5: "work directory", 13: "clean build"}
 WIDE = 15  # the remainder of the seeds of `wide.py`
+CHANNELS = 14  # likewise for `channels.py`
 
 Verdicts = list[tuple[Command, int, list[str]]]
 """Each command that was checked, with its exit code and the tasks that it has run."""
@@ -29,6 +31,8 @@ def check_seed(seed: int, directory: Path, *, compares: bool = False) -> int:
     """
     if seed % 16 == WIDE:
         return check_wide_seed(seed, directory)
+    if seed % 16 == CHANNELS:
+        return check_channel_seed(seed, directory)
     verdicts = _check_flow(seed, directory / "receipts", has_receipts=True)
     ordinary = _check_flow(seed, directory / "ordinary", has_receipts=False) if compares else []
     for (command, *verdict), (_, *expected) in zip(verdicts, ordinary, strict=False):

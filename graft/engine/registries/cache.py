@@ -84,11 +84,6 @@ def _pairs(parts: Iterable[tuple[str, bytes]]) -> KeyParts:
     return tuple(map(tuple, parts))  # type: ignore[arg-type]
 
 
-def key_digest(parts: KeyParts, dependencies: KeyParts) -> int:
-    """Return the digest that stands for a cached result in the steps that need it without reading it."""
-    return digest(_pack((parts, dependencies)))
-
-
 def key_to_replace(s: State, command: AttemptSettled) -> bytes | None:
     """Return the key of the entry that an attempt may replace."""
     step = s.steps.get((command.run, command.scope, command.ordinal))

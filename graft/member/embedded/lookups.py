@@ -19,7 +19,7 @@ from typing import Final
 
 import msgspec
 import trio
-from attrs import define, evolve
+from attrs import Factory, define, evolve
 from msgspec.structs import replace
 
 from graft.dispatch.jobs.settings import JobSettings
@@ -27,7 +27,7 @@ from graft.dispatch.pipeline import open_pipeline
 from graft.engine.commands import CLUSTER_VERSION
 from graft.engine.driver.environment import Capacity, MemberEnvironment
 from graft.engine.driver.host import AttemptRunner, Host
-from graft.engine.driver.state.cached_results import NeededKeys, cache_lookup
+from graft.engine.driver.state.cached_results import NeededKeys, Needs, cache_lookup
 from graft.engine.driver.state.view import StateView
 from graft.errors import StorageError
 from graft.ids import LOCAL_MEMBER, KeyParts, StepKey
@@ -62,7 +62,7 @@ class Lookup:
 
     assignment: Assignment
     parts: KeyParts = ()  # empty if the key could not be computed
-    needs: KeyParts = ()
+    needs: Needs = Factory(Needs)
     is_hit: bool = False
     would_restore: bool = False  # A real hit would put back an output file that later steps may open.
 

@@ -26,7 +26,7 @@ from graft.engine.driver.state.cache_misses import (
     describe_key_change,
     nearest_result,
 )
-from graft.engine.driver.state.cached_results import MAX_SEARCHED, NEEDS, NeededKeys, find_result
+from graft.engine.driver.state.cached_results import MAX_SEARCHED, NeededKeys, find_result
 from graft.engine.driver.state.view import StateView
 from graft.engine.registries.cache import CachedResult, node_prefix
 from graft.member.embedded.lookups import Lookup, LookupRunner, open_lookup_engine, without_limits
@@ -155,8 +155,7 @@ class _MissReasons:
             return ""
         if same_key is not None and same_key.until <= state.meta.wall:
             return EXPIRED
-        needs = {entry for entry in earlier.dependencies if entry[0].startswith(NEEDS)}
-        if same_key is not None and (changed := needs.symmetric_difference(lookup.needs)):
+        if same_key is not None and (changed := lookup.needs.changes(earlier.dependencies)):
             return describe_dependency(min(changed)[0], earlier.run, earlier.path, context)
         read, written = await trio.to_thread.run_sync(
             _changed_files, context.footprint_of(earlier), earlier if same_key else None, assignment.base

@@ -17,11 +17,13 @@ kind         the result is valid while
 `output`     the file that the step wrote is intact, if anyone may rely on it
 `appended`   no step has replaced or removed this file, to which the step has appended
 `updated`    likewise for a file that a command has updated in place. Only a later cached step may change it
+`mode`       the file has the same permissions. This counts only once a step that the command needs has changed
+`time`       likewise, and it has the same modification time
 `directory`  always: a hit creates this directory if it is missing
 `own`        always: it only marks one of the step's own files
 ===========  ==========================================================================================
 
-The modules `observation`, `installed` and `folding` add further kinds.
+The modules `observation`, `installed`, `embedded_values` and `folding` add further kinds.
 
 A command's entries for the run's scratch directory have the prefix `scratch-`, and paths relative to that.
 
@@ -46,7 +48,7 @@ from graft.worker.cache.file_references import FileReference, normalize, with_wr
 from graft.worker.cache.folding import FOLDED
 from graft.worker.cache.footprints import FileUse, Footprint, content_digest
 from graft.worker.cache.rules import State
-from graft.worker.cache.values import PROJECT, digest_of
+from graft.worker.cache.values import METADATA_KINDS, PROJECT, digest_of
 from graft.worker.files.access import AbandonFlag
 
 SCRATCH_PREFIX: Final = "scratch-"
@@ -116,9 +118,11 @@ def own_paths(dependencies: KeyParts, base: str) -> set[str]:
     return {path for kind, path, digest in entries if kind == "own" or digest}
 
 
-def changed_entries(dependencies: KeyParts, base: str, abandoned: AbandonFlag, *, outputs: bool) -> Iterator[str]:
+def changed_entries(
+    dependencies: KeyParts, base: str, abandoned: AbandonFlag, *, outputs: bool, metadata: bool = False
+) -> Iterator[str]:
     own = own_paths(dependencies, base)
-    checked = _INPUT_KINDS | {"output"} if outputs else _INPUT_KINDS
+    checked = _INPUT_KINDS.union(["output"] if outputs else (), METADATA_KINDS if metadata else ())
     for name, digest in dependencies:
         kind, path = parse_dependency(name, base)
         if not digest or kind.removesuffix(FOLDED) not in checked:
@@ -156,6 +160,9 @@ def digest_state(kind: str, path: str, state: State, own: Set[str], abandoned: A
         return digest_of(sorted(ascii(name) for name in state if os.path.join(path, name) not in own))
     if kind == "link":
         return digest_of(ascii(state))
+    if kind in METADATA_KINDS and os.path.exists(path):
+        status = os.stat(path)
+        return digest_of([status.st_mode, status.st_mtime_ns if kind == "time" else 0])
     if kind == "updated":  # Hashing a database would cost too much.
         return digest_of(state_of("database", path))
     if kind == "tree":

@@ -36,6 +36,7 @@ from graft.worker.assignment import MAX_SOURCE_CHARS, Assignment, CacheHit, Outc
 from graft.worker.cache.command_files import local_entries
 from graft.worker.cache.dependencies import as_file_uses
 from graft.worker.cache.earlier_outputs import has_nothing_to_restore
+from graft.worker.cache.embedded_values import find_changed_value
 from graft.worker.cache.file_references import FileReference, normalize
 from graft.worker.cache.footprint_recorder import FootprintRecorder, memory_of
 from graft.worker.cache.inherited_variables import CREDENTIAL, counts
@@ -158,6 +159,8 @@ class _Candidate:
                     if not still_holds(answer) or abandoned.is_set:  # Its digests would be meaningless.
                         return False
                     batch.answers.add(answer)
+            if find_changed_value(self.attempt, self.cached.dependencies, self.variables):
+                return False
             check = RecordCheck(self.attempt, self, abandoned, self._verified, batch.project)
             check.initial_variables = self._initial
             if check.are_inputs_current(self._parts, self.cached) and not check.changed_outputs:

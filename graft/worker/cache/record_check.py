@@ -182,7 +182,7 @@ class RecordCheck:
         base = self.roots[0]
         # A fresh copy of the flow's directory never has the outputs, so there they count only if a step needs them.
         needs_outputs = cached.has_dependents or self._workspace.is_shared
-        files = changed_entries(entries, base, self._abandoned, outputs=needs_outputs)
+        files = changed_entries(entries, base, self._abandoned, outputs=needs_outputs, metadata=cached.follows_change)
         software = self._software().changes(entries, self._key.created_ns)
         changes = chain(files, self._scratch_changes(cached), software)
         outputs = []
@@ -209,8 +209,10 @@ class RecordCheck:
             if name.startswith(SCRATCH_PREFIX) and name != f"{SCRATCH_PREFIX}exists:."
         )
         scratch = os.fsdecode(self._workspace.scratch)
-        for name in changed_entries(private, scratch, self._abandoned, outputs=cached.has_dependents):
-            yield SCRATCH_PREFIX + name
+        names = changed_entries(
+            private, scratch, self._abandoned, outputs=cached.has_dependents, metadata=cached.follows_change
+        )
+        return (SCRATCH_PREFIX + name for name in names)
 
     def _software(self) -> Software:
         return Software(self._key.variable("PATH") or os.defpath, self.roots[0], self._abandoned)

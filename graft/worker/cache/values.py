@@ -24,6 +24,9 @@ MAX_NAME: Final = 200  # characters of an expression
 EXTENT: Final = "extent:observation"
 VARIABLES: Final = "variables:environment"
 PROJECT: Final = "project:."
+CREDENTIAL_PREFIX: Final = "credential:"
+LOCATION_PREFIX: Final = "location:"
+METADATA_KINDS: Final = ("mode", "time")
 
 IGNORE_VARIABLE: Final = "GRAFT_CACHE_IGNORE"
 IGNORE_HINT: Final = f"if that does not affect the result, list it in {IGNORE_VARIABLE}"

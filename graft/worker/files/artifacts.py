@@ -46,6 +46,7 @@ from graft.worker.inputs import field_values
 if TYPE_CHECKING:
     from graft.plan import Node, Tree
     from graft.worker.assignment import Assignment
+    from graft.worker.files.content_search import ContentSearch
     from graft.worker.logs.store import StepLog
     from graft.worker.resources import WorkerResources
 
@@ -90,6 +91,7 @@ class StepFiles:
         self.function: Callable[..., Any] | None = None  # Python steps only
         self.keeps_files = False  # its function calls `ctx.keep`
         self.returns_paths = False  # strings in its result may name files that it wrote
+        self.search: ContentSearch | None = None  # of the files that a cached step stores
         self._since_ns = file_clock_ns(time.time_ns())
 
     def locate(self, name: str) -> Path:
@@ -302,6 +304,8 @@ class StepFiles:
         """Store `file` as `name`, or only describe it if there is no store. Blocks. Raises OSError, StorageError."""
         self._attempt.written.add(str(file))
         chunks = read_chunks(file, abandoned)
+        if self.search is not None:
+            chunks = self.search.watch(chunks)
         if self._blobs is not None:
             mode = file.stat().st_mode if self._attempt.assignment.workspace.records_modes else DEFAULT_MODE
             blob = self._blobs.put(chunks)

@@ -238,6 +238,9 @@ def test_a_dry_run_predicts_nothing_without_a_cache_to_read(project, closed_port
 
 
 def test_a_run_names_what_changed(project):
+    # With listed inputs and no trace, each item depends on the whole of the map that it needs.
+    untraced = 'cache = { ttl = "1d", key = ["inputs", "code", "file:flow.toml"], observe = false }'
+    project.write("flow.toml", WHOLE_MAP.removesuffix('cache = "1d"\n') + untraced)
     project.run()
     assert "because" not in project.output
     project.write("b.raw", "more")
