@@ -134,14 +134,15 @@ class Step:
 
 
 def generate_steps(rng: Random) -> list[Step]:
-    channels = ["project", *rng.sample(sorted(FILES), 2)]
+    # One unseen effect keeps the dependencies on all the steps before it, which would hide a fault with another.
+    channels = ["project", rng.choice(sorted(FILES))]
     kinds = rng.choice([["command"], ["command"] * 4 + ["function", "uncached"]])
     steps: list[Step] = []
     for number in range(1, rng.randint(4, 6) + 1):
         step = Step(number, rng.choice(kinds), rng.choice(channels))
         if steps:
             step.needs = list(dict.fromkeys([rng.choice(steps[-2:]), rng.choice(steps)]))
-            step.reads = [source for source in steps if source in step.ancestors and rng.random() < 0.4]
+            step.reads = [source for source in steps if source in step.ancestors and rng.random() < 0.5]
         steps.append(step)
     return steps
 
@@ -160,10 +161,13 @@ def check_channel_seed(seed: int, root: Path) -> int:
     (project / "steps.py").write_text(functions)
 
     history = []
+    edited = steps
     with _serve(project) as port:
         for run in range(RUNS):
             values = {step: step.value for step in steps}
-            edited = [rng.choice(steps)] if run else steps
+            # A step that has just rerun may have found nothing to do, so what it reads is often edited next.
+            sources = edited[-1].reads if rng.random() < 0.6 else []
+            edited = [rng.choice(sources or steps)] if run else steps
             for step in edited:
                 step.comment += 1
                 step.version += rng.random() < 0.7

@@ -22,6 +22,7 @@ CI_SEEDS = {
     45: "the hit of a clean build leaves a later step's outdated file",
     59: "a hit leaves a later step's version of a status file",
     95: "a receipt vouches for a changed file",
+    158: "a hit ignores the stamp file that an earlier command has renewed",
     1981: "a hit does not rebuild a deleted file that its step appends to",
     642304660: "a retry misses a change in an outside directory that a function gets as a string",
     642304685: "a clean build misses a third time, because a later step has also replaced its file",

@@ -178,9 +178,10 @@ def test_a_download_before_two_maps_does_not_tie_their_items(run):
     assert {step for step in run() if "[" in step} == {"b[y]", "c[y]"}
 
 
+HIDDEN_READ = 'cat "$(echo ~/.sta)te/x"'
 UNSEEN = {
-    "an ignored directory": ("cat source > ~/.state/x", "true", "cat ~/.state/x"),
-    "an uncached step": ("cat source > x", "run = 'cp x ~/.state/x'", "cat ~/.state/x"),
+    "an ignored directory": ("cat source > ~/.state/x", "true", HIDDEN_READ),
+    "an uncached step": ("cat source > x", "run = 'cp x ~/.state/x'", HIDDEN_READ),
     "a mode": ("echo > x; chmod 60$(cat source) x", "true", "tar cf - x | tar tvf - | grep -c -- -rw-----w- || true"),
 }
 
@@ -189,7 +190,7 @@ UNSEEN = {
 @pytest.mark.parametrize("channel", UNSEEN)
 def test_a_step_follows_an_effect_that_its_files_do_not_show(run, channel):
     chain(*UNSEEN[channel], head="outputs.c = '${ c.out }'")
-    edit("source", "1")
+    edit("source", "4")
     run()
     before = run.out
     edit("source", "2")
