@@ -21,7 +21,7 @@ MAX_REQUESTS: Final = 24  # A step without an earlier result costs a request, to
 
 async def fetch_cache_misses(source: RunReader, view: RunView) -> list[str]:
     """Return the reasons for the first few cache misses. A step without an earlier result has none."""
-    from graft.engine.driver.state.cache_misses import HINT_SEPARATOR, RAN_BECAUSE  # A client starts faster without it.
+    from graft.engine.driver.state.cache_misses import RAN_BECAUSE  # A client starts faster without it.
 
     lines: list[str] = []
     with suppress(GraftError):  # The run's outcome is already known.
@@ -38,11 +38,7 @@ async def fetch_cache_misses(source: RunReader, view: RunView) -> list[str]:
             if len(reasons) == MAX_LINES:
                 break
         executed = [path for paths in by_node for path in paths]
-        hints = set[str]()
-        for path in filter(reasons.__contains__, executed):
-            reason, separator, hint = reasons[path].partition(HINT_SEPARATOR)
-            lines.append(plain_text(f"{path} {reason}{'' if hint in hints else separator + hint}"))
-            hints.add(hint)
+        lines += (plain_text(f"{path} {reasons[path]}") for path in executed if path in reasons)
         if lines and len(executed) > len(lines):
             lines.append(f"{len(executed) - len(lines)} more missed the cache: `graft explain RUN STEP` says why")
     return lines

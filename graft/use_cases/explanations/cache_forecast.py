@@ -145,7 +145,7 @@ class _MissReasons:
         if not lookup.parts or assignment.key not in state.steps:
             return ""
         name = state.name_of(state.steps[assignment.key])
-        context = MissContext(self._view, self._history.paths, self._host.values, assignment.key, assignment.node)
+        context = MissContext(self._view, self._history.paths, assignment.node)
         path_part = NeededKeys(self._host.engine, self._host.values).path_part(assignment.key)
         same_key = find_result(self._view, name, lookup.parts, path_part)
         earlier = same_key or nearest_result(
@@ -156,7 +156,7 @@ class _MissReasons:
         if same_key is not None and same_key.until <= state.meta.wall:
             return EXPIRED
         if same_key is not None and (changed := lookup.needs.changes(earlier.dependencies)):
-            return describe_dependency(min(changed)[0], earlier.run, earlier.path, context)
+            return describe_dependency(min(changed)[0], earlier.run, earlier.path)
         read, written = await trio.to_thread.run_sync(
             _changed_files, context.footprint_of(earlier), earlier if same_key else None, assignment.base
         )

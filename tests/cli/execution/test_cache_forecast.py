@@ -246,8 +246,7 @@ def test_a_run_names_what_changed(project):
     project.write("b.raw", "more")
     assert project.run() == {"align[b]", "call[a]", "call[b]", "call[c]"}
     assert "align[b] ran because `b.raw` changed since r1/align[b]" in project.output
-    assert "call[a] ran because `align` changed since r1/call[a]; `needs` waits for all items" in project.output
-    assert project.output.count("${ align.out[index] }") == 1
+    assert "call[a] ran because `align` changed since r1/call[a]" in project.output
     assert "it ran because `b.bam` changed since r1/call[b]" in project.graft("explain", "r2", "call[b]").out
     project.write("b.raw", "again")
     project.run("-q")
