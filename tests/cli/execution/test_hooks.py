@@ -126,6 +126,35 @@ def test_hook_resumes_after_crash(graft: Graft, write: Any, tmp_path: Path) -> N
     assert (tmp_path / "told").read_text() == "work\n"
 
 
+def test_resuming_a_run_resumes_its_interrupted_late_hook(graft: Graft, write: Any, tmp_path: Path) -> None:
+    write(
+        "flow.toml",
+        """
+        [nodes.work]
+        run = "until test -e told; do sleep 0.05; done"
+        timeout = "1m"
+        [on.late]
+        after = "1ms"
+        run = "touch begun; until test -e go; do sleep 0.05; done; touch told"
+        """,
+    )
+    write("other.toml", "[nodes.a]\nvalue = 1\n")
+    with Program("run", "flow.toml", "--id", "one", cwd=tmp_path) as run:
+        until_sync((tmp_path / "begun").exists)
+        run.send(signal.SIGKILL)
+        run.end()
+    (tmp_path / "go").touch()
+    # A command with another environment must not run the hook, so it interrupts that.
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("UNRELATED", "1")
+        assert graft("run", "other.toml").code == 0
+    assert not (tmp_path / "told").exists()
+    with Program("resume", "one", cwd=tmp_path) as resume:
+        resume.see("work")
+        until_sync((tmp_path / "told").exists)
+        resume.end()
+
+
 def test_wait_for_hooks_is_bounded(graft: Graft, write: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     write("flow.toml", LINGERS)
     write("other.toml", "graft = 1\nname = 'other'\n[nodes.a]\nvalue = 1\n")
