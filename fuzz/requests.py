@@ -17,13 +17,13 @@ import trio.testing
 
 from graft.api.operations import OPERATIONS
 from graft.api.starts import Start
-from graft.engine.commands import CLUSTER_VERSION, PauseQueue
+from graft.engine.commands import CLUSTER_VERSION, PauseQueue, RegisterRelease
 from graft.engine.driver.environment import Capacity, MemberEnvironment
 from graft.engine.driver.host import Host
 from graft.errors import GraftError
 from graft.ids import LOCAL_MEMBER, StepKey
 from graft.plan import ErrorRecord, encode
-from graft.plan.apps import app_base
+from graft.plan.apps import app_base, slot_kind
 from graft.plan.deployment import encode_schedule, encode_trigger
 from graft.raft.driver.bootstrap import Founding
 from graft.raft.driver.syncer import Syncer
@@ -127,6 +127,8 @@ def valid_requests() -> Iterator[tuple[str, Any]]:
     yield "DeployFlow", _deploy_request()
     yield "Deployment", pb.DeploymentRequest(name="f", version=1)
     yield "ActivateVersion", pb.ActivateVersionRequest(name="f", version=1, reason="why")
+    yield "ChooseRelease", pb.ChooseReleaseRequest(name="shop", version="v2", reason="why")
+    yield "RampRelease", pb.RampReleaseRequest(name="shop", version="v2", percent=10)
     yield "RemoveDeployment", pb.RemoveDeploymentRequest(name="f")
     yield "CreateToken", pb.CreateTokenRequest(id="0" * 32, name="ci", roles=["author"], lifetime_seconds=60)
     yield "Audit", pb.AuditRequest(chain="changes", start=1)
@@ -199,6 +201,11 @@ async def _send(method: str, request: Any) -> GraftError | None:
             await runs.pause("live")
         if method in ("NamedQueues", "PauseQueue", "ResumeQueue"):
             await host.submitter.request(PauseQueue("shop", "mail", paused=True, **host.stamp()))
+        if method in ("ChooseRelease", "RampRelease"):
+            for release in ("v1", "v2"):
+                await host.submitter.request(RegisterRelease("shop", release, (), is_candidate=True, **host.stamp()))
+            host.orchestrator.app_slots = ((slot_kind("shop", "v2", is_function=False), 1),)
+            await host.submitter.request(host.registration())
         if method == "ResolveAlias":
             await runs.start_run(Start(_compiled().plan, {"n": 2, "broken": False}, "/", "aliased", alias="cart"))
         handlers = workflow_handlers(LocalService(runs))

@@ -16,13 +16,14 @@ from attrs import evolve
 
 from graft.api.bundle_contents import BundleContents, collect_files, single_file
 from graft.api.bundles import absolute_base, bundle_base, reads_files
-from graft.api.deployments import Deploy
+from graft.api.deployments import CANDIDATE_VERSION, Deploy
 from graft.api.operations import Request, Resume, Signal
 from graft.api.protocol import RunReader, Service
 from graft.api.starts import Message, Start, with_queueing
-from graft.api.validation import validate_alias
-from graft.errors import ErrorCode, RunConflict, UnknownRun
+from graft.api.validation import accepts_params, validate_alias
+from graft.errors import ErrorCode, RunConflict, UnknownFlow, UnknownRun
 from graft.plan import Plan
+from graft.plan.apps import split_app_base
 from graft.plan.deployment import DeclaredSchedule, DeclaredTrigger, RunRetention
 from graft.plan.peers import ALIAS_PREFIX
 from graft.plan.queueing import DEFAULT_QUEUEING, Queueing
@@ -81,11 +82,25 @@ async def deployed_start(reader: RunReader, name: str, params: Mapping[str, Any]
 
     The name is resolved to an ordinary `Start`, so the rules for run ids, secrets and environments apply unchanged.
     """
-    content = (await reader.deployment(name)).content
+    content = await _accepting_version(reader, name, params)
     with suppress(UnknownRun):
         if run_id and (run := await reader.get(run_id, brief=True, summarize=True)).name == name and not run.plan.up_to:
             return Start(run.plan, params, run.flow_base, run_id)
     return Start(content.plan, params, content.base, run_id)
+
+
+async def _accepting_version(reader: RunReader, name: str, params: Mapping[str, Any]) -> Deploy:
+    """Return the current version of a flow, unless only the candidate of its app has the flow or accepts the params."""
+    try:
+        current = (await reader.deployment(name)).content
+    except UnknownFlow:
+        return (await reader.deployment(name, CANDIDATE_VERSION)).content
+    if params and split_app_base(current.base) and not accepts_params(current.plan, params):
+        with suppress(UnknownFlow):
+            candidate = (await reader.deployment(name, CANDIDATE_VERSION)).content
+            if accepts_params(candidate.plan, params):
+                return candidate
+    return current
 
 
 async def submit_with_start(

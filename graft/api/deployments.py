@@ -12,6 +12,7 @@ from graft.plan import Plan
 from graft.plan.deployment import KEEP_ALL, DeclaredSchedule, DeclaredTrigger, RunRetention, decode_schedule
 
 MAX_VERSION_NUMBER: Final = 2**31 - 1
+CANDIDATE_VERSION: Final = -1  # in place of a version's number: the flow as the candidate of its app has it
 
 MAX_BACKFILL_BATCH = 1000  # scheduled times per request
 
@@ -310,6 +311,10 @@ class ReleaseView:
         parked_runs: How many of those it cannot continue. They are retried when another release connects.
         steps_without_worker: The number of steps of its runs that wait for a worker to connect.
         queues_without_worker: The queues of those steps. The default one is listed only if the release has workers.
+        percent: The share of the new runs that it gets. That of a candidate is 0 while it has no worker.
+        is_withdrawn: True if it was rolled back or abandoned, so that it gets no new or moved runs.
+        finished_runs: How often a run has ended on it. A retried run counts again.
+        failed_runs: How many of those have failed or timed out.
     """
 
     release: str
@@ -320,6 +325,10 @@ class ReleaseView:
     parked_runs: int
     steps_without_worker: int
     queues_without_worker: tuple[str, ...] = ()
+    percent: int = 0
+    is_withdrawn: bool = False
+    finished_runs: int = 0
+    failed_runs: int = 0
 
 
 @frozen
@@ -327,10 +336,13 @@ class AppView:
     """An app, whose own processes run its flows.
 
     Attributes:
-        releases: The current release, and then the others, newest first.
+        releases: The current release, the candidate, and then the others, newest first.
         current: The release that gets the new runs, or "" if no worker has ever connected.
         current_since: When it became current.
         vacant_since: Since when it has had no worker, or None if it has one.
+        candidate: The release that is being ramped, or "".
+        waiting_release: A candidate or a withdrawn release, if only such releases have workers. No run starts until a
+            user chooses it, or starts a worker of the current release.
     """
 
     name: str
@@ -338,14 +350,16 @@ class AppView:
     current: str = ""
     current_since: int | None = None
     vacant_since: int | None = None
+    candidate: str = ""
+    waiting_release: str = ""
 
     @property
     def releases_in_use(self) -> list[ReleaseView]:
-        """The releases that are current, have a worker or have unfinished runs."""
+        """The releases that are current or the candidate, have a worker or have unfinished runs."""
         return [
             release
             for release in self.releases
-            if release.release == self.current or release.max_steps or release.live_runs
+            if release.release in (self.current, self.candidate) or release.max_steps or release.live_runs
         ]
 
 

@@ -465,6 +465,7 @@ class InboxItem:
             or a forced failover. In the run of an app, a step may also have `no_worker`, or be `unreplayable` by its
             release. Both continue by themselves when a suitable worker connects.
             An app has `blocked_slots` if its tasks all wait for other runs, and `refused_rows` in its outbox.
+            It has `no_release` while only a candidate or a withdrawn release has workers.
             A flow has an `invalid_schedule` if its current version cannot serve one that a program has created.
             The cluster has an `upgrade` until `graft member finalize-upgrade`, once all its members are upgraded.
             `reassigned_key` is a notice that a map ran again with other items under the same idempotency keys.

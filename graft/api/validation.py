@@ -151,6 +151,15 @@ def validate_params(plan: Plan, raw: Mapping[str, Any], heading: str = "") -> di
     return values
 
 
+def accepts_params(plan: Plan, raw: Mapping[str, Any]) -> bool:
+    """Return whether `validate_params` would succeed."""
+    try:
+        validate_params(plan, raw)
+    except InvalidParams:
+        return False
+    return True
+
+
 def validate_values(params: Iterable[Param], raw: Mapping[str, Any], heading: str, noun: str) -> dict[str, Any]:
     """Convert values to their declared types, and apply defaults.
 

@@ -134,7 +134,7 @@ class FailedScopes:
             adopt_scope(self._scopes.pop((run, origin.error.node)))
 
 
-async def log_failure(attempt: RunningAttempt, outcome: Outcome, release: str) -> None:
+async def log_failure(attempt: RunningAttempt, outcome: Outcome) -> None:
     """Log a failed attempt: as a warning if a retry or an async flow may handle it, and otherwise as an error."""
     assignment = attempt.assignment
     node = assignment.node
@@ -167,7 +167,7 @@ async def log_failure(attempt: RunningAttempt, outcome: Outcome, release: str) -
         "flow": assignment.flow,
         "step": assignment.path,
         "attempt": assignment.attempt,
-        "release": release,
+        "release": assignment.app and assignment.app.release,
         "title": error.title,
     }
     exception = attempt.exception

@@ -162,7 +162,7 @@ class BorrowedProcess:
     async def report(self, attempt: RunningAttempt, outcome: Outcome) -> None:
         await log_warnings(attempt, self._warned_sites)
         self._failed_scopes.pass_on(attempt, outcome)
-        await log_failure(attempt, outcome, self._spec.release)
+        await log_failure(attempt, outcome)
 
     async def _run_python(self, attempt: RunningAttempt, action: PythonAction) -> Any:
         load = partial(self.load_function, attempt, action)

@@ -27,12 +27,22 @@ from graft.worker.hosts import app_wire, wire
 from graft.worker.hosts.exchange import AttemptReceiver
 
 
+class CompareFirst(GraftError):
+    """A member's request to compare the files of a known release with the worker's own (`graft.apps.releases`)."""
+
+    def __init__(self, reply: pb.AttachReply) -> None:
+        super().__init__(f"the worker may belong to the release {reply.compare}")
+        self.release = reply.compare
+        self.sources = [(source.flow, source.path, source.digest) for source in reply.sources]
+
+
 class WorkerSession:
     """One stream to a member. `on_attached` is called once the member has accepted the worker."""
 
     def __init__(self, state: WorkerState, channel: Channel, on_attached: Callable[[WorkerSession], None]) -> None:
         self.address = channel.address
         self.close_reason = ""
+        self.is_withdrawn = False  # the worker's release
         self.registered = trio.Event()  # the engine knows of its slots, or the stream has ended
         self.released = trio.Event()  # the worker needs another member
         # A member with a lease has heard from the worker at this time or later, so no grace period has begun earlier.
@@ -93,6 +103,9 @@ class WorkerSession:
         async for reply in replies:
             self._silence.reset()
             self.close_reason = reply.close_reason
+            self.is_withdrawn = reply.is_withdrawn
+            if reply.compare:
+                raise CompareFirst(reply)
             if reply.warning:
                 logger.warning("%s", reply.warning)
             try:

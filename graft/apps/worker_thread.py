@@ -49,6 +49,7 @@ class Declarations(Protocol):
 
     name: str
     drain_seconds: float
+    _joined_release: str
 
     @property
     def _location_arguments(self) -> LocationArguments: ...
@@ -141,6 +142,8 @@ class WorkerThread:
             return "the worker is stopping"
         if self._attachment is None or not self._started.done():
             return "the worker is starting"
+        if self._attachment.is_withdrawn:
+            return "the worker's release is withdrawn"
         return "" if self._attachment.is_attached else "the worker is not connected to a server"
 
     async def wait_started(self, waiter: Waiter) -> None:
@@ -252,6 +255,7 @@ class WorkerThread:
                     attachment.refused_rows = lambda: relay.refused_rows
                     await nursery.start(relay.run, lambda: not self.unready_reason())
                 await nursery.start(attachment.run, worker)
+                self._app._joined_release = attachment.release
                 if not self._started.done():
                     self._warn_about_storage()
                     self._started.set_result(None)

@@ -39,6 +39,7 @@ SECTIONS: Final[dict[str, dict[str, str]]] = {
         "deploy": "Deploy a flow, so that it can be started by name.",
         "flows": "List, roll back or remove deployed flows.",
         "worker": "Run the flows and tasks of an app.",
+        "release": "Show, ramp or roll back the releases of an app.",
     },
     "Inspect runs": {
         "top": "Monitor activity in the terminal.",

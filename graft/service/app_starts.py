@@ -4,7 +4,8 @@ The run gets the current release's code, so it must also get the limits and hook
 simply gets the current plan. If the params of an async flow differ, the run keeps those that its starter declares, and
 the worker that binds them decides whether it can continue. A DAG keeps them only if the current plan rejects them.
 
-Schedules, triggers and flows start the deployed plan in the first place.
+Schedules, triggers and flows start the deployed plan in the first place. The engine then ramps any of these starts
+(`graft.engine.operations.ramps`). One that keeps the plan of a candidate always goes to that.
 """
 
 from __future__ import annotations
@@ -61,10 +62,13 @@ def on_current_release(host: Host, start: Start, hash: str, named: Collection[st
     graph = host.view.plan(version.plan)
     assert graph is not None, "the plan of a deployed version is never dropped"
     current = graph.plan
+    is_partial = start.given or start.excluded or start.plan.up_to
+    if own.release == state.apps[own.app].candidate:
+        params = None if is_partial else _accepted_params(current, start, named)
+        return start if params is None else evolve(start, plan=current, params=params)
     if start.plan.root.is_task and current.root.is_task and required_by_options(current.root) <= start.params.keys():
         # Its node takes any params, and the worker that binds them decides whether it can continue.
         return evolve(start, plan=current)
-    is_partial = start.given or start.excluded or start.plan.up_to
     params = None if is_partial else _accepted_params(current, start, named)
     missing = set(params_read((current.root.concurrency, current.hooks))) - start.params.keys()
     prefers_own_params = is_async(current.root) and current.root.params != start.plan.root.params

@@ -536,6 +536,15 @@ class LocalService(StateReader):
             self._stored(name), version, format_deployment_note(self._user, reason)
         )
 
+    async def choose_release(self, app: str, release: str, reason: str = "") -> None:
+        runs = await self._current_runs()
+        note = format_deployment_note(self._user, reason)
+        await runs.deployment_operations.choose_release(self._stored(app), release, None, note)
+
+    async def ramp_release(self, app: str, release: str, percent: int) -> None:
+        runs = await self._current_runs()
+        await runs.deployment_operations.choose_release(self._stored(app), release, percent, "")
+
     async def remove_deployment(self, name: str) -> None:
         runs = await self._current_runs()
         await runs.deployment_operations.remove(self._stored(name))

@@ -64,9 +64,10 @@ class Workers:
         self._directory = directory
         self._nursery = nursery
 
-    async def start(self, connect, *, release="r1", max_steps=8, around_step=(), grace_ms=5000, queues=()):
+    async def start(self, connect, *, release="r1", max_steps=8, around_step=(), grace_ms=5000, queues=(), **offered):
         """Start a worker, and return it once it is registered."""
         offer = evolve(self._app._release_offer(), release=release, max_steps=max_steps, queues=queues)
+        offer = evolve(offer, sources=(), **offered)  # Its name is made up, so it must not join another release.
         spec = self._app._worker_spec(trio.lowlevel.current_trio_token())
         spec = evolve(spec, release=release, max_steps=max_steps, around_step=around_step, directory=self._directory)
         directory = self._directory / f"worker-{next(_numbers)}"

@@ -28,12 +28,13 @@ class FakeWorkers:
         host.attached_workers = lambda: list(self._workers.values())
         host.serve(self)
 
-    async def connect(self, release, plan=None, *, app="shop", namespace="default"):
+    async def connect(self, release, plan=None, *, app="shop", namespace="default", is_candidate=False):
         host = self._host
         plan = self._runs.confine(plan or order_plan(), namespace)
         await self._runs.prepare_namespace(namespace)
         registered = await host.submitter.request(RegisterPlan(encode(plan), **host.stamp()))
-        command = RegisterRelease(qualify(namespace, app), release, (ReleaseFlow(registered.result),), **host.stamp())
+        flows = (ReleaseFlow(registered.result),)
+        command = RegisterRelease(qualify(namespace, app), release, flows, is_candidate=is_candidate, **host.stamp())
         assert (await host.submitter.request(command)).refused is None
         now = self._runs.wall_time()
         self._workers[release] = AttachedWorker(namespace, app, release, "web", 7, "ann", now, 0, MAX_STEPS, False)

@@ -175,7 +175,7 @@ class AppProcess:
         self._scope = trio.CancelScope()
         offer = world.offer
         flows = tuple(evolve(flow, base=app_base(offer.app, release)) for flow in offer.flows)
-        offer = evolve(offer, release=release, flows=flows, max_steps=max_steps, queues=queues)
+        offer = evolve(offer, release=release, flows=flows, max_steps=max_steps, queues=queues, sources=())
         directory = world.directory / self.life.name
         directory.mkdir()
         self._attachment = Attachment(offer, self._connect, directory)

@@ -112,6 +112,7 @@ ARGUMENTS = {
 }
 # These need `graft ui`, an identity provider, an app or a restored cluster, so this member responds with a problem.
 UNAVAILABLE = {"choose_keys", "sign_in_owner", "start_oidc_login", "finish_oidc_login", "pause_queue", "resume_queue"}
+UNAVAILABLE |= {"choose_release", "ramp_release"}
 
 
 class FirstEvent(httpx.HTTPTransport):

@@ -202,7 +202,7 @@ class ChildPool:
             return sent.outcome
         isolate_scopes(attempt.assignment)
         outcome = await _report_crash(attempt, child) if has_crashed else _report_kill(attempt, sent)
-        await log_failure(attempt, outcome, self._setup.release)
+        await log_failure(attempt, outcome)
         return outcome.with_heartbeat(None if sent.progress is None else sent.progress.value)
 
 

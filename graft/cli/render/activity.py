@@ -43,6 +43,7 @@ INBOX_KINDS = {
     "unreplayable": "parked by its release",
     "blocked_slots": "all slots blocked",
     "refused_rows": "refused outbox rows",
+    "no_release": "no release chosen",
     "upgrade": "upgrade not finalized",
     "store_full": "store full",
     "signal": "waiting for a webhook",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
@@ -18,18 +19,19 @@ from graft.use_cases.explanations.health import describe_missing_workers
 from graft.utilities.safe_text import plain_text
 
 RELEASE_COLUMNS: Final = ("APP", "RELEASE", "SINCE", "RUNNING", "LIVE RUNS", "PARKED")
+RAMP_COLUMNS: Final = ("RELEASE", "SHARE", "WORKERS", "LIVE RUNS", "FINISHED", "FAILED", "PARKED")
 WORKER_COLUMNS: Final = ("WORKER", "APP", "RELEASE", "MEMBER", "SINCE", "RUNNING")
 
 
 def app_records(apps: Sequence[AppView], workers: Sequence[WorkerView]) -> dict[str, Any]:
     """Return the keys `apps` and `workers` of `graft status --json`."""
     return {
-        "apps": [_app_record(app) for app in apps],
+        "apps": [app_record(app) for app in apps],
         "workers": [asdict(worker) | {"since": iso(worker.since)} for worker in workers],
     }
 
 
-def _app_record(app: AppView) -> dict[str, Any]:
+def app_record(app: AppView) -> dict[str, Any]:
     return asdict(app) | {
         "current": app.current or None,
         "current_since": iso(app.current_since),
@@ -58,12 +60,40 @@ def _release_row(app: AppView, release: ReleaseView) -> list[Span]:
     running = f"{release.running_steps} of {release.max_steps}"
     return [
         (app.name, ""),
-        (f"{release.release}, current", "bold") if is_current else (release.release, ""),
+        _name(app, release),
         (formatting.timestamp(since) if since else "-", "dim"),
         (running, "") if release.max_steps else ("no worker", "yellow" if is_current else "dim"),
         (str(release.live_runs), ""),
         (str(release.parked_runs), "red" if release.parked_runs else "dim"),
     ]
+
+
+def _name(app: AppView, release: ReleaseView) -> Span:
+    if release.release == app.current:
+        return f"{release.release}, current", "bold"
+    if release.release == app.candidate:
+        return f"{release.release}, candidate", ""
+    return f"{release.release}, withdrawn" if release.is_withdrawn else release.release, ""
+
+
+def print_releases(app: AppView, workers: Sequence[WorkerView]) -> None:
+    """Print the share of the new runs that each release gets, and how its runs have fared."""
+    counts = Counter(worker.release for worker in workers if worker.app == app.name)
+    rows: list[list[Span]] = [
+        [
+            _name(app, release),
+            (f"{release.percent}%", "" if release.percent else "dim"),
+            (str(counts[release.release]), ""),
+            (str(release.live_runs), ""),
+            (str(release.finished_runs), ""),
+            (str(release.failed_runs), "red" if release.failed_runs else "dim"),
+            (str(release.parked_runs), "red" if release.parked_runs else "dim"),
+        ]
+        for release in app.releases
+    ]
+    print_table(RAMP_COLUMNS, rows, shrink_column=0)
+    for problem in _problems(app):
+        out(Paint.of(sys.stdout)(problem, "yellow"))
 
 
 def _print_workers(workers: Sequence[WorkerView]) -> None:

@@ -61,6 +61,7 @@ DETAILS: Final = (
     "role",
     "roles",
     "version",
+    "percent",
     "undo",
     "regions",
     "allow_missing_files",

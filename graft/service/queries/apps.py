@@ -7,11 +7,13 @@ from collections import Counter, defaultdict
 from graft.api.deployments import AppView, ReleaseView
 from graft.engine import Engine
 from graft.engine.census import ACTIVITIES, Topic
+from graft.engine.records import ReleaseCounts
 from graft.engine.state import State
 from graft.namespaces import belongs_to
 from graft.plan.apps import AppRelease, release_key, slot_kind, split_slot_kind
 from graft.plan.named_queues import serving_kinds
 from graft.reasons import parse_reason
+from graft.service.queries.app_problems import waiting_release
 from graft.service.queries.missing_workers import no_worker_reason, unserved_lines
 
 
@@ -26,12 +28,21 @@ def app_views(engine: Engine, namespace: str | None = None) -> list[AppView]:
 
 def _app_view(state: State, name: str, releases: list[ReleaseView]) -> AppView:
     app = state.apps.get(name)
-    current = "" if app is None else app.current
-    releases.sort(key=lambda release: (release.release != current, -(release.registered_at or 0), release.release))
+    releases.sort(key=lambda release: (-(release.registered_at or 0), release.release))
     if app is None:
         return AppView(name, tuple(releases))
+    releases.sort(key=lambda release: (release.release != app.current, release.release != app.candidate))
     vacant_since = app.vacant_since + state.meta.clock_offset if app.vacant_since else None
-    return AppView(name, tuple(releases), app.current, app.current_since, vacant_since)
+    waiting = waiting_release(app, state.releases_of(name))
+    return AppView(name, tuple(releases), app.current, app.current_since, vacant_since, app.candidate, waiting)
+
+
+def _percent(state: State, own: AppRelease) -> int:
+    app = state.apps.get(own.app)
+    if app is None:
+        return 0
+    ramped = app.percent if app.candidate and state.releases[release_key(app.name, app.candidate)].has_workers else 0
+    return {app.current: 100 - ramped, app.candidate: ramped}.get(own.release, 0)
 
 
 def _release_views(engine: Engine) -> dict[AppRelease, ReleaseView]:
@@ -67,6 +78,7 @@ def _release_views(engine: Engine) -> dict[AppRelease, ReleaseView]:
     views = {}
     for own in stored | live.keys():
         record = state.releases.get(release_key(*own))
+        counts = state.release_counts.get(release_key(*own)) or ReleaseCounts()
         kind = slot_kind(*own, is_function=False)
         views[own] = ReleaseView(
             release=own.release,
@@ -81,5 +93,9 @@ def _release_views(engine: Engine) -> dict[AppRelease, ReleaseView]:
             queues_without_worker=tuple(
                 sorted({parse_reason(reason).unserved_queue for reason in reasons[own]} - {""})
             ),
+            percent=_percent(state, own),
+            is_withdrawn=record is not None and record.is_withdrawn,
+            finished_runs=counts.finished,
+            failed_runs=counts.failed,
         )
     return views

@@ -9,6 +9,7 @@ from typing import Final
 from urllib.parse import quote
 
 from graft.api.deployments import (
+    CANDIDATE_VERSION,
     Deploy,
     DeploymentSummary,
     DeploymentView,
@@ -96,7 +97,11 @@ def deployment_summary(view: StateView, deployment: Deployment, dynamic_schedule
 
 def deployment_view(view: StateView, name: str, number: int = 0) -> DeploymentView:
     """Return a deployment with version `number`, or the current one for 0. Raises UnknownFlow."""
-    deployment = find_deployment(view, name)
+    if number == CANDIDATE_VERSION and (candidate := view.candidate_version(name)) is not None:
+        deployment = Deployment(name, versions=(candidate,))
+        number = 0
+    else:
+        deployment = find_deployment(view, name)
     version = find_version(deployment, number or deployment.number)
     content = Deploy(
         _plan(view, version),

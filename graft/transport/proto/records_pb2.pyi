@@ -1470,21 +1470,25 @@ class MatchedValueView(_message.Message):
     def __init__(self, value: _Optional[str] = ..., status: _Optional[str] = ..., waiting_for: _Optional[_Iterable[str]] = ..., run_id: _Optional[str] = ...) -> None: ...
 
 class AppView(_message.Message):
-    __slots__ = ("name", "releases", "current", "current_since", "vacant_since")
+    __slots__ = ("name", "releases", "current", "current_since", "vacant_since", "candidate", "waiting_release")
     NAME_FIELD_NUMBER: _ClassVar[int]
     RELEASES_FIELD_NUMBER: _ClassVar[int]
     CURRENT_FIELD_NUMBER: _ClassVar[int]
     CURRENT_SINCE_FIELD_NUMBER: _ClassVar[int]
     VACANT_SINCE_FIELD_NUMBER: _ClassVar[int]
+    CANDIDATE_FIELD_NUMBER: _ClassVar[int]
+    WAITING_RELEASE_FIELD_NUMBER: _ClassVar[int]
     name: str
     releases: _containers.RepeatedCompositeFieldContainer[ReleaseView]
     current: str
     current_since: int
     vacant_since: int
-    def __init__(self, name: _Optional[str] = ..., releases: _Optional[_Iterable[_Union[ReleaseView, _Mapping]]] = ..., current: _Optional[str] = ..., current_since: _Optional[int] = ..., vacant_since: _Optional[int] = ...) -> None: ...
+    candidate: str
+    waiting_release: str
+    def __init__(self, name: _Optional[str] = ..., releases: _Optional[_Iterable[_Union[ReleaseView, _Mapping]]] = ..., current: _Optional[str] = ..., current_since: _Optional[int] = ..., vacant_since: _Optional[int] = ..., candidate: _Optional[str] = ..., waiting_release: _Optional[str] = ...) -> None: ...
 
 class ReleaseView(_message.Message):
-    __slots__ = ("release", "registered_at", "max_steps", "running_steps", "live_runs", "parked_runs", "steps_without_worker", "queues_without_worker")
+    __slots__ = ("release", "registered_at", "max_steps", "running_steps", "live_runs", "parked_runs", "steps_without_worker", "queues_without_worker", "percent", "is_withdrawn", "finished_runs", "failed_runs")
     RELEASE_FIELD_NUMBER: _ClassVar[int]
     REGISTERED_AT_FIELD_NUMBER: _ClassVar[int]
     MAX_STEPS_FIELD_NUMBER: _ClassVar[int]
@@ -1493,6 +1497,10 @@ class ReleaseView(_message.Message):
     PARKED_RUNS_FIELD_NUMBER: _ClassVar[int]
     STEPS_WITHOUT_WORKER_FIELD_NUMBER: _ClassVar[int]
     QUEUES_WITHOUT_WORKER_FIELD_NUMBER: _ClassVar[int]
+    PERCENT_FIELD_NUMBER: _ClassVar[int]
+    IS_WITHDRAWN_FIELD_NUMBER: _ClassVar[int]
+    FINISHED_RUNS_FIELD_NUMBER: _ClassVar[int]
+    FAILED_RUNS_FIELD_NUMBER: _ClassVar[int]
     release: str
     registered_at: int
     max_steps: int
@@ -1501,7 +1509,11 @@ class ReleaseView(_message.Message):
     parked_runs: int
     steps_without_worker: int
     queues_without_worker: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, release: _Optional[str] = ..., registered_at: _Optional[int] = ..., max_steps: _Optional[int] = ..., running_steps: _Optional[int] = ..., live_runs: _Optional[int] = ..., parked_runs: _Optional[int] = ..., steps_without_worker: _Optional[int] = ..., queues_without_worker: _Optional[_Iterable[str]] = ...) -> None: ...
+    percent: int
+    is_withdrawn: bool
+    finished_runs: int
+    failed_runs: int
+    def __init__(self, release: _Optional[str] = ..., registered_at: _Optional[int] = ..., max_steps: _Optional[int] = ..., running_steps: _Optional[int] = ..., live_runs: _Optional[int] = ..., parked_runs: _Optional[int] = ..., steps_without_worker: _Optional[int] = ..., queues_without_worker: _Optional[_Iterable[str]] = ..., percent: _Optional[int] = ..., is_withdrawn: bool = ..., finished_runs: _Optional[int] = ..., failed_runs: _Optional[int] = ...) -> None: ...
 
 class WorkerView(_message.Message):
     __slots__ = ("app", "release", "member", "hostname", "pid", "identity", "since", "max_steps", "running", "is_leaving", "abandoned_threads", "queues")

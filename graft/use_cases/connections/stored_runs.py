@@ -229,7 +229,8 @@ def _missing_process(data: str, kind: str) -> str:
 def _without_workers(app: AppView, stopped_at: int) -> AppView:
     """Correct an app for the exit of the owner, which cannot record that its workers are no longer connected."""
     releases = tuple(evolve(release, max_steps=0, running_steps=0) for release in app.releases)
-    return evolve(app, releases=releases, vacant_since=(app.vacant_since or stopped_at) if app.current else None)
+    vacant_since = (app.vacant_since or stopped_at) if app.current else None
+    return evolve(app, releases=releases, vacant_since=vacant_since, waiting_release="")
 
 
 @asynccontextmanager

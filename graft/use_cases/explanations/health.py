@@ -19,7 +19,7 @@ from graft.api.runs import RunSummary
 from graft.engine.driver.state.reason_formatting import plain_reason
 from graft.errors import UnknownFlow
 from graft.formatting import counted, duration
-from graft.plan.apps import start_worker_hint
+from graft.plan.apps import choose_release_hint, start_worker_hint
 from graft.plan.named_queues import serve_queues_hint
 
 GRACE_MS: Final = 60_000  # a shorter delay is never late
@@ -121,6 +121,8 @@ async def broken_triggers(reader: RunReader) -> list[BrokenTrigger]:
 
 def describe_missing_workers(app: AppView) -> str:
     """Return how many steps of an app wait for a worker and what to start, or "" if none does."""
+    if app.waiting_release:
+        return f"the runs of {app.name} wait: {choose_release_hint(app.name, app.current, app.waiting_release)}"
     steps = sum(release.steps_without_worker for release in app.releases)
     queues = sorted({queue for release in app.releases for queue in release.queues_without_worker})
     has_workers = any(release.max_steps for release in app.releases)

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from typing import Final
+from typing import Annotated, Final
 
 from attrs import frozen
+from msgspec import Meta
 
 from graft.api.deployments import AppView, WorkerView
 from graft.api.live_runs import find_live, live_among
-from graft.api.protocol import RunReader
+from graft.api.protocol import RunReader, Service
 from graft.api.run_query import comparison
 from graft.api.runs import AWAITS_WORKER
 from graft.use_cases.explanations.health import describe_missing_workers
-from graft.web.records import Cursor, Limit, paginate
+from graft.web.records import Cursor, Limit, ReasonRequest, paginate
 from graft.web.routing import Route
 
 MAX_STRANDED_WORK: Final = 50
@@ -60,6 +61,23 @@ class StrandedWorkList:
     items: list[StrandedWork]
     total: int
     problem: str = ""
+
+
+@frozen
+class RampRequest:
+    """The share of an app's new runs that a release is to get."""
+
+    percent: Annotated[int, Meta(ge=0, le=100)]
+
+
+async def choose_release(service: Service, name: str, release: str, body: ReasonRequest) -> None:
+    """Make a release current. A rollback withdraws the current one, and any choice but the candidate withdraws that."""
+    await service.choose_release(name, release, body.reason)
+
+
+async def ramp_release(service: Service, name: str, release: str, body: RampRequest) -> None:
+    """Make a release the candidate, with a share of the new runs."""
+    await service.ramp_release(name, release, body.percent)
 
 
 async def list_apps(reader: RunReader, limit: Limit = 200, cursor: Cursor = "") -> AppList:
@@ -111,5 +129,7 @@ async def list_stranded_work(reader: RunReader, name: str) -> StrandedWorkList:
 ROUTES = (
     Route("GET", "/apps", list_apps, "Workflows/Apps"),
     Route("GET", "/apps/{name}/stranded-work", list_stranded_work, "Workflows/Inbox"),
+    Route("POST", "/apps/{name}/releases/{release}/choose", choose_release, "Workflows/ChooseRelease"),
+    Route("POST", "/apps/{name}/releases/{release}/ramp", ramp_release, "Workflows/RampRelease"),
     Route("GET", "/workers", list_workers, "Workflows/Workers"),
 )

@@ -59,6 +59,7 @@ from graft.use_cases.connections.location import Location
     metavar="MODULE:NAME",
     help="A sync or async context manager to work inside, or a function that returns one.",
 )
+@click.option("--candidate", is_flag=True, help="If the release is new, take no runs until `graft release` says so.")
 @click.option("--probes", metavar="HOST:PORT", help="Serve /livez and /readyz over HTTP on this address.")
 @location_options
 @click.pass_context
@@ -72,6 +73,7 @@ def command(
     preload: bool,
     drain: str | None,
     lifespan: str | None,
+    candidate: bool,
     probes: str | None,
     location: Location,
 ) -> int:
@@ -124,10 +126,11 @@ def command(
         with nullcontext() if preloader is None else preloader.watching():
             app = load_app(target, names_receivers=True)
         app._presence.location_override = with_app_location(ctx, location, app._location_arguments)
-        if app._presence.is_entered and (queues or processes):
-            option = "--queue" if queues else "--processes"
+        if app._presence.is_entered and (queues or processes or candidate):
+            option = "--queue" if queues else "--processes" if processes else "--candidate"
             hint = "let the worker or its --lifespan enter the app"
             raise UsageError(f"{option} cannot apply, because importing {target} enters the app", hint=hint)
+        app.candidate |= candidate
         app.queues = queues or app.queues
         app.max_steps = max_steps or processes or app.max_steps
         if drain_seconds is not None:

@@ -20,7 +20,7 @@ from graft.cli.render.summary import parked_commands
 from graft.cli.render.terminal import note, out_json
 from graft.engine.driver.state.reason_formatting import display_reason, lacks_only_result
 from graft.engine.suspects import MAY_HAVE_RUN
-from graft.plan.app_problems import BLOCKED_SLOTS, REFUSED_ROWS
+from graft.plan.app_problems import BLOCKED_SLOTS, NO_RELEASE, REFUSED_ROWS
 from graft.plan.calls import KEY_CHOICES
 from graft.plan.types import parse_type
 from graft.platform.wall_clock import now_ms
@@ -120,7 +120,7 @@ def _remedy_lines(item: InboxItem, location: Location) -> Iterator[list[Span]]:
         yield [(f"  graft member finalize-upgrade{flags}", ""), ("    after a backup; it cannot be undone", "dim")]
     elif item.kind == REFUSED_ROWS:
         pass  # The remedy is in the app's database.
-    elif item.kind in (*APP_KINDS, BLOCKED_SLOTS):
+    elif item.kind in (*APP_KINDS, BLOCKED_SLOTS, NO_RELEASE):
         yield [(f"  graft status{flags}", ""), ("    shows the app's releases and workers", "dim")]
     elif item.kind == "exception":
         yield [(f"  graft retry {quote(item.run_id)}{flags}", "")]

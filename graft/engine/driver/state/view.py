@@ -31,6 +31,7 @@ from graft.engine.records import (
     REUSED_ITEMS,
     RUN_TABLES,
     App,
+    DeployedVersion,
     Deployment,
     Lane,
     Member,
@@ -59,8 +60,9 @@ from graft.engine.replay_rules import HOLD_RULES
 from graft.errors import REMOVED_EARLY_HINT, StoreCorrupt, UnknownRun
 from graft.ids import HOOK_MARK, StepKey, hook_id, short_hash
 from graft.interfaces import Reader
-from graft.namespaces import belongs_to
+from graft.namespaces import belongs_to, namespace_of, unqualified
 from graft.plan import decode
+from graft.plan.apps import app_base
 from graft.statuses import FINAL
 from graft.utilities.caches import LruCache
 
@@ -231,6 +233,17 @@ class StateView:
     def release(self, name: str) -> Release | None:
         release: Release | None = self._record("meta", Release(name=name).key())
         return release
+
+    def candidate_version(self, flow: str) -> DeployedVersion | None:
+        """Return a flow as the candidate of an app has it, if one does. It is not deployed, and so has no number."""
+        name = unqualified(flow)
+        for release in self.releases():
+            has_flow = name in release.flow_names and belongs_to(namespace_of(flow), release.app)
+            if has_flow and (app := self.app(release.app)) is not None and app.candidate == release.release:
+                plan, _, _, retention = release.flows[release.flow_names.index(name)]
+                base = app_base(unqualified(app.name), app.candidate)
+                return DeployedVersion(plan, base, "", (), (), retention, 0, 0, release.registered_at, release.note)
+        return None
 
     def releases(self) -> list[Release]:
         return [self._decoded("meta", data) for _, data in self.scan("meta", b"release:", b"release;")]

@@ -37,6 +37,7 @@ OTHER: Final = "(other)"  # replaces the label values beyond a limit
 MAX_ERROR_TYPES: Final = 20  # per flow
 MAX_ERROR_TYPE_CHARS: Final = 100
 MAX_STALE_RUNS: Final = 100
+MAX_RELEASES: Final = 4  # per app
 
 FLOW: Final = ("flow_namespace", "flow")  # Kubernetes scrapers attach their own `namespace`
 BOUNDS: Final = (0.01, 0.1, 0.5, 1, 5, 15, 60, 300, 900, 3600, 14400, 86400)
@@ -79,6 +80,17 @@ APP_SLOTS: Final = Gauge("graft_app_slots", "Steps that an app's workers in the 
 APP_RUNNING: Final = Gauge("graft_app_steps_running", "Steps running on an app's workers in the cluster.", APP)
 APP_RUNS: Final = Gauge(
     "graft_app_runs_live", "Unfinished runs on the `current` release, or on `another` one.", (*APP, "on_release")
+)
+APP_UNCHOSEN: Final = Gauge(
+    "graft_app_no_release", "1 if only a candidate or a withdrawn release has workers, or else 0.", APP
+)
+
+RELEASE: Final = (*APP, "release")
+RELEASE_PERCENT: Final = Gauge("graft_release_percent", "A release's share of its app's new runs.", RELEASE)
+RELEASE_RUNS: Final = Gauge(
+    "graft_release_runs",
+    "A release's `live` and `parked` runs, and the totals that have `finished` and `failed` on it.",
+    (*RELEASE, "state"),
 )
 
 QUEUE: Final = (*APP, "queue")
@@ -266,13 +278,21 @@ class FlowMetrics(MemberObserver):
             gauges[BLOCKED][*self._labels(run.name), "no_worker"] += line.size
 
     def _sample_apps(self, gauges: Measurements) -> None:
-        """Add the gauges of the apps. Only `graft_app_info` names a release, so that releases add few series."""
+        """Add the gauges of the apps. Only the first few releases in use have their own series."""
         workers = [qualify(worker.namespace, worker.app) for worker in self._host.attached_workers()]
         for rank, app in enumerate(app_views(self._host.engine)):
             is_named = rank < self._max_flows
             labels = (namespace_of(app.name), unqualified(app.name)) if is_named else (OTHER, OTHER)
             if is_named and app.current:
                 gauges[APP_INFO][*labels, app.current] = 1
+            for release in app.releases_in_use[:MAX_RELEASES] if is_named else ():
+                own = (*labels, release.release)
+                gauges[RELEASE_PERCENT][own] = release.percent
+                gauges[RELEASE_RUNS][*own, "live"] = release.live_runs
+                gauges[RELEASE_RUNS][*own, "parked"] = release.parked_runs
+                gauges[RELEASE_RUNS][*own, "finished"] = release.finished_runs
+                gauges[RELEASE_RUNS][*own, "failed"] = release.failed_runs
+            gauges[APP_UNCHOSEN][labels] += bool(app.waiting_release)
             gauges[APP_RELEASES][labels] += len(app.releases_in_use)
             gauges[APP_WORKERS][labels] += workers.count(app.name)
             for release in app.releases:

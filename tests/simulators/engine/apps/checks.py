@@ -9,6 +9,7 @@ from typing import Final
 from graft.engine import Applied, StartAttempt
 from graft.engine.commands import (
     AttemptSettled,
+    ChooseRelease,
     Command,
     ForgetMember,
     MemberDown,
@@ -17,11 +18,12 @@ from graft.engine.commands import (
     RegisterRelease,
     RetryRun,
 )
+from graft.engine.operations.ramps import is_ramped
 from graft.engine.records import Run, Step
 from graft.engine.state import State
 from graft.ids import StepKey
 from graft.plan import ErrorRecord
-from graft.plan.apps import NO_WORKER, REPLAY, WORKER_LEFT, slot_kind
+from graft.plan.apps import NO_WORKER, REPLAY, WORKER_LEFT, app_base, slot_kind
 from graft.plan.calls import is_function
 from graft.statuses import BAD, FINAL, SUSPENDED
 
@@ -39,7 +41,13 @@ class ReleaseModel:
         self._vacancy_ms = vacancy_ms
         self._fired = fired
         self._current = ""
-        self._known: set[str] = set()
+        self._known: dict[str, int] = {}  # the time of each release's first registration
+        self._candidate = ""
+        self._percent = 0
+        self._unproven: set[str] = set()
+        self._withdrawn: set[str] = set()
+        # The wall time since which the candidate has had no worker.
+        self._awaited_since: int | None = None
         # The wall time since which the current release has had no worker.
         self._vacant_since: int | None = None
         self._slots: dict[str, dict[str, int]] = {}  # by member and kind
@@ -81,13 +89,47 @@ class ReleaseModel:
             case MemberDown() | ForgetMember():
                 self._slots.pop(command.member, None)
             case RegisterRelease() if command.release not in self._known:
-                self._known.add(command.release)
-                self._current = command.release
-                self._vacant_since = None
+                self._known[command.release] = state.meta.clock
+                if command.is_candidate and self._current:
+                    self._set_candidate(command.release, 0)
+                else:
+                    self._current = command.release
+                    self._vacant_since = None
+            case ChooseRelease():
+                self._choose(command)
+        if self._has_worker(self._candidate):
+            self._awaited_since = None
+        elif self._awaited_since is None:
+            self._awaited_since = state.meta.wall
         if self._has_worker(self._current):
             self._vacant_since = None
         elif self._vacant_since is None:
             self._vacant_since = state.meta.wall
+
+    def _set_candidate(self, release: str, percent: int) -> None:
+        if release != self._candidate:
+            self._awaited_since = None
+        self._candidate = release
+        self._percent = percent
+        self._unproven.add(release)
+        self._withdrawn.discard(release)
+
+    def _choose(self, command: ChooseRelease) -> None:
+        release = command.release
+        assert self._has_worker(release), f"{release} is chosen without a worker"
+        if command.percent is not None:
+            self._set_candidate(release, command.percent)
+            return
+        if release != self._candidate and self._candidate:
+            self._fired["abandoned"] += 1
+            self._withdrawn.add(self._candidate)
+        if release != self._candidate and self._known[release] < self._known[self._current]:
+            self._fired["withdrawn"] += 1
+            self._withdrawn.add(self._current)
+        self._set_candidate("", 0)
+        self._current = release
+        self._unproven.discard(release)
+        self._withdrawn.discard(release)
 
     def _check_current(self, state: State) -> None:
         """Check that a known release takes over only if it has a worker, after the current one has long had none."""
@@ -97,6 +139,7 @@ class ReleaseModel:
         assert self._vacant_since is not None, f"{current} replaces {self._current}, which has a worker"
         assert state.meta.wall - self._vacant_since >= self._vacancy_ms, f"{current} replaces {self._current} too early"
         assert self._has_worker(current), f"{current} becomes current without a worker"
+        assert current not in self._unproven | self._withdrawn, f"a vacancy promotes {current}"
         self._fired["promoted"] += 1
         self._current = current
         self._vacant_since = None
@@ -106,6 +149,15 @@ class ReleaseModel:
         release = state.release_name(run)
         is_requested = is_accepted and isinstance(command, RetryRun | MoveRun) and command.run == run.no
         is_new = run.no >= self._next_run and not run.caller
+        if is_new and self._candidate:
+            is_in_share = self._has_worker(self._candidate) and is_ramped(run.id, self._percent)
+            # A start of the simulator has no release's plan, so that of a candidate looks as if only it accepted it.
+            starts = getattr(command, "starts", [command])
+            is_own = any(getattr(start, "base", "") == app_base(APP, self._candidate) for start in starts)
+            if is_in_share or (is_own and release == self._candidate):
+                assert release == self._candidate, f"{run} is not ramped"
+                self._fired["ramped"] += 1
+                return
         if is_requested or is_new:
             assert self._current in (release, ""), f"{run} does not belong to the current release {self._current}"
             return
@@ -114,10 +166,16 @@ class ReleaseModel:
             return
         self._fired["moved"] += 1
         assert self._has_worker(release), f"{run} has moved to a release without a worker"
+        assert release not in self._withdrawn, f"{run} has moved to a withdrawn release"
+        is_returning = release == self._candidate == run.candidate
+        assert release not in self._unproven or is_returning, f"{run} has moved to a candidate"
         is_refused = isinstance(command, AttemptSettled) and command.error is not None and command.error.type == REPLAY
         if not is_refused and run.no not in self._parked_runs:
             assert not self._has_worker(before), f"{run} has left {before}, which has a worker"
             assert release == self._current, f"{run} has not moved to the current release {self._current}"
+            if before == self._candidate:
+                assert self._awaited_since is not None
+                assert state.meta.wall - self._awaited_since >= self._vacancy_ms, f"{run} leaves the candidate early"
 
     def _check_start(self, state: State, attempt: StartAttempt, running: Mapping[StepKey, StartAttempt]) -> None:
         """Check that an attempt starts on its run's release, in a free slot of that release."""

@@ -70,7 +70,7 @@ def _fire(world: AppWorld, name: str, rng: SplitMix) -> None:
             assert (name, scheduled_at) not in world.customer_times, f"{name} has fired twice for {scheduled_at}"
             world.customer_times.add((name, scheduled_at))
         if (run := state.runs.get(first_run)) is not None and run.schedule == name:
-            assert run.plan == version.plan, f"{run} does not have the current code"
+            assert run.plan == version.plan or run.candidate, f"{run} does not have the current code"
             assert run.tenant == name, f"{run} does not have the tenant of its schedule"
 
     fire()

@@ -17,6 +17,7 @@ from tests.simulators.engine import injectors
 from tests.simulators.engine.apps.checks import APP, is_parked_by_release
 from tests.simulators.engine.apps.customers import change_customer, check_customers, with_customers
 from tests.simulators.engine.apps.queues import QUEUES, with_pauses
+from tests.simulators.engine.apps.ramps import RAMP_INJECTORS, with_ramps
 from tests.simulators.engine.apps.redos import redo, with_redos
 from tests.simulators.engine.apps.scripts import as_async
 from tests.simulators.engine.apps.world import CANCELLED, FIRST_RELEASE, LEASE_MS, AppWorker, AppWorld
@@ -55,7 +56,7 @@ def draw_app(seed: int) -> Trial:
         blocks = (evolve(block, nodes=without_check_delays(block.nodes)) for block in plan.blocks)
         plan = evolve(plan, blocks=tuple(blocks))
     trial = with_pauses(evolve(trial, plan=plan, faults=tuple(faults), is_flat=False, is_app=True), span_ms)
-    trial = with_redos(trial, span_ms)
+    trial = with_ramps(with_redos(trial, span_ms), span_ms)
     return with_customers(trial, span_ms)
 
 
@@ -83,6 +84,8 @@ def inject(world: AppWorld, fault: Fault) -> None:
     elif fault.kind == "pause_queue":
         world.fired[fault.kind] += 1
         pause_queue(world, fault.rng())
+    elif fault.kind in RAMP_INJECTORS:
+        RAMP_INJECTORS[fault.kind](world, fault.rng())
     elif fault.kind == "redo":
         redo(world, fault.rng())
     elif fault.kind == "change_customer":
@@ -211,10 +214,12 @@ def heal(world: AppWorld) -> None:
     for member in sorted(world.incarnations):
         if world.engine.state.members[member].stopping:
             world.down(member)
-    name = FIRST_RELEASE if rng.chance(500) else _build_release(world)
+    # Neither a candidate nor a withdrawn release would be promoted, and a flawed one would keep getting runs.
+    is_ramped = any(fault.kind in RAMP_INJECTORS for fault in world.trial.faults)
+    name = FIRST_RELEASE if rng.chance(500) and not is_ramped else _build_release(world)
     world.call_later(rng.below(300), world.add_worker, name, "z")
     for worker in world.workers:
-        if worker.release in world.flawed and (name == FIRST_RELEASE or rng.chance(500)):
+        if worker.release in world.flawed and (name == FIRST_RELEASE or rng.chance(500) or is_ramped):
             world.call_later(rng.below(600), world.leave, worker, 100)
     for attempt in world.executions:
         world.call_later(3000, world.end_attempt, attempt, CANCELLED, 0)

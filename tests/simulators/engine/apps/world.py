@@ -100,6 +100,8 @@ class AppWorld(EngineWorld):
         self.releases = [FIRST_RELEASE]
         # The releases that cannot run everything.
         self.flawed: set[str] = set()
+        # The releases whose workers ask to be the candidate.
+        self.candidates: set[str] = set()
         self.workers: list[AppWorker] = []
         self.executions: dict[StartAttempt, Execution] = {}
         # The `once` attempts that no worker has claimed yet.
@@ -225,7 +227,7 @@ class AppWorld(EngineWorld):
         plan_hash = self.apply(RegisterPlan(encode(plan), **self.stamp())).result
         schedule = encode_schedule(DeclaredSchedule(plan.name, "@daily", overlap="queue"))
         flow = ReleaseFlow(plan_hash, (schedule,))
-        refused = self.apply(RegisterRelease(APP, release, (flow,), **self.stamp())).refused
+        refused = self.submit(RegisterRelease(APP, release, (flow,), is_candidate=release in self.candidates)).refused
         assert refused is None, f"{release} cannot register: {refused}"
 
     def _confirm_ended(self, worker: AppWorker) -> None:

@@ -1,11 +1,11 @@
 import { useState } from "react";
 import { Usage } from "../cluster/Usage";
 import { Badge, Button, Card, type Column, Duration, Table, Time } from "../components";
-import { plural } from "../lib/format";
+import { formatCount, plural } from "../lib/format";
 import { ReleaseName, RunCount } from "./links";
-import { type App, hasWorker, type Release } from "./queries";
+import { type App, hasWorker, type Release, useWorkers } from "./queries";
 
-function columnsOf(app: App): Column<Release>[] {
+function columnsOf(app: App, workers: string[] | undefined): Column<Release>[] {
   return [
     {
       title: "Release",
@@ -23,13 +23,21 @@ function columnsOf(app: App): Column<Release>[] {
               </span>
             </>
           )}
+          {release.release === app.candidate && <Badge tone="neutral">Candidate</Badge>}
+          {release.is_withdrawn && <Badge tone="warning">Withdrawn</Badge>}
         </div>
       ),
     },
+    { title: "Share", className: "end numeric", cell: ({ percent }) => `${percent ?? 0}%` },
     {
       title: "First seen",
       className: "muted wide-only",
       cell: (release) => (release.registered_at ? <Time at={release.registered_at} /> : "Never"),
+    },
+    {
+      title: "Workers",
+      className: "end numeric wide-only",
+      cell: ({ release }) => workers?.filter((other) => other === release).length ?? "–",
     },
     {
       title: "Running steps",
@@ -45,6 +53,8 @@ function columnsOf(app: App): Column<Release>[] {
       className: "end numeric",
       cell: ({ live_runs, release }) => <RunCount count={live_runs} app={app.name} release={release} />,
     },
+    { title: "Finished", className: "end numeric wide-only", cell: (release) => formatCount(release.finished_runs ?? 0) },
+    { title: "Failed", className: "end numeric", cell: (release) => formatCount(release.failed_runs ?? 0) },
     {
       title: "Parked",
       className: "end numeric",
@@ -53,11 +63,12 @@ function columnsOf(app: App): Column<Release>[] {
   ];
 }
 
-/** The releases that are current or have workers or runs, and the others on request. */
+/** The releases that are current, the candidate or have workers or runs, and the others on request. */
 export function Releases({ app }: { app: App }) {
   const [showsAll, setShowsAll] = useState(false);
+  const workers = useWorkers().data?.items.flatMap((worker) => (worker.app === app.name ? [worker.release] : []));
   const inUse = app.releases.filter(
-    (release) => release.release === app.current || hasWorker(release) || release.live_runs,
+    (release) => [app.current, app.candidate].includes(release.release) || hasWorker(release) || release.live_runs,
   );
   const unused = app.releases.length - inUse.length;
   const toggle = unused > 0 && (
@@ -71,7 +82,7 @@ export function Releases({ app }: { app: App }) {
         label="Releases"
         rows={showsAll ? app.releases : inUse}
         rowKey={({ release }) => release}
-        columns={columnsOf(app)}
+        columns={columnsOf(app, workers)}
       />
       {app.releases.some((release) => release.parked_runs) && (
         <p className="apps-note muted small">

@@ -53,9 +53,20 @@ function Remedy({ app }: { app: App }) {
         "No worker of this app has ever connected."
       )}{" "}
       Start a process that enters the app {app.name}, or run <code>graft worker MODULE:APP</code>.
-      {app.current &&
+      {app.waiting_release ? (
+        <>
+          {" "}
+          Or choose a release that has a worker, with{" "}
+          <code>
+            graft release {app.name} {app.waiting_release}
+          </code>
+          .
+        </>
+      ) : (
+        app.current &&
         app.releases.some(hasWorker) &&
-        " Otherwise, a release that has a worker becomes current after 30 seconds."}
+        " Otherwise, a release that has a worker becomes current after 30 seconds."
+      )}
     </Notice>
   );
 }

@@ -28,6 +28,7 @@ const KINDS: Record<string, [string, Tone, LucideIcon]> = {
   exception: ["Parked by an exception", "danger", OctagonAlert],
   unreplayable: ["Parked by its release", "danger", OctagonAlert],
   blocked_slots: ["All slots blocked", "danger", OctagonAlert],
+  no_release: ["No release chosen", "danger", OctagonAlert],
   refused_rows: ["Refused outbox rows", "danger", OctagonAlert],
   upgrade: ["Run graft member finalize-upgrade", "warning", CircleHelp],
   store_full: ["Store full", "danger", OctagonAlert],

@@ -5,7 +5,8 @@ import { appUrl, flowUrl, runUrl, scheduleUrl, stepUrl } from "../lib/urls";
 /** Return the name and the page of the step, run, schedule, trigger or app that an inbox item is about. */
 export function subjectOf(item: Schemas["InboxItem"]) {
   if (item.kind === "upgrade") return { name: item.path, url: "/cluster" };
-  if (["blocked_slots", "refused_rows"].includes(item.kind)) return { name: item.path, url: appUrl(item.name) };
+  if (["blocked_slots", "no_release", "refused_rows"].includes(item.kind))
+    return { name: item.path, url: appUrl(item.name) };
   if (item.kind === "invalid_schedule") return { name: item.path, url: `${scheduleUrl(item.name)}?state=broken` };
   if (item.kind === "schedule") return { name: item.path, url: scheduleUrl(item.name, item.path) };
   if (!item.run_id) return { name: item.path, url: `${flowUrl(item.name)}/${item.kind}s` };
