@@ -157,7 +157,7 @@ def _release_lines(view: RunView) -> Iterator[list[Span]]:
     """Name the steps that each release has called or executed, unless the run has only known its present one."""
     paths: dict[str, dict[str, None]] = {}
     for step in walk_steps(view.steps):
-        for release in filter(None, (step.call and step.call.release, step.release)):
+        for release in filter(None, (step.call.release if step.call else "", step.release)):
             paths.setdefault(release, {})[step.path] = None
     if paths.keys() - {view.release}:
         for release, names in paths.items():

@@ -82,7 +82,10 @@ class Overlap:
 
     def _wake(self) -> None:
         """Wake the waiting calls. Unlike Trio, the heap can be used from the thread of a task."""
-        self._world.cluster.heap.after(0, self._changed.unpark_all)
+        self._world.cluster.heap.after(0, self._unpark)
+
+    def _unpark(self) -> None:
+        self._changed.unpark_all()
 
     def _tick(self) -> None:
         """Keep the simulator from skipping to the flow's next timer, since it does not see the waits of tasks."""

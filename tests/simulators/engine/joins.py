@@ -8,6 +8,7 @@ from __future__ import annotations
 import random
 from collections import Counter
 from itertools import count
+from typing import Any
 
 import msgspec
 from attrs import define, evolve
@@ -40,7 +41,7 @@ class JoinHarness(EngineHarness):
         self._ids = count()
 
     def _register(self, plan: Plan) -> str:
-        return self.apply(c.RegisterPlan(encode(plan))).result
+        return str(self.apply(c.RegisterPlan(encode(plan))).result)
 
     def deploy(self, flows: tuple[str, ...] = UPSTREAM[:2], match: tuple[str, ...] = ("day",)) -> None:
         deployment = self.engine.state.deployments.get("report")
@@ -48,10 +49,10 @@ class JoinHarness(EngineHarness):
         command = c.DeployFlow(self.plans["report"], deployment.revision if deployment else 0, triggers=rules)
         assert self.apply(command).refused is None
 
-    def begin(self, name: str, day: str, shop: str = "a", *, is_partial: bool = False, **fields: object) -> int:
+    def begin(self, name: str, day: str, shop: str = "a", *, is_partial: bool = False, **fields: Any) -> int:
         plan = (self.partial_plans if is_partial else self.plans)[name]
         params = msgspec.json.encode({"day": day, "shop": shop})
-        return self.apply(c.StartRun(f"r{next(self._ids)}", plan, params, **fields, **self.stamp())).result
+        return int(self.apply(c.StartRun(f"r{next(self._ids)}", plan, params, **fields, **self.stamp())).result)
 
     def finish(self, run: int, status: str = "succeeded") -> None:
         self.wall += 1
@@ -189,7 +190,8 @@ class Trial:
         [name] = rng.choices(UPSTREAM, (6, 6, 1))
         params = {"day": rng.choices(DAYS, (3, 1))[0], "shop": rng.choice("aaab")}
         is_partial = rng.random() < 0.1
-        fields = {"schedule": name, "no_triggers": rng.random() < 0.5} if rng.random() < 0.2 else {}  # a backfill
+        is_backfill = rng.random() < 0.2
+        fields: dict[str, Any] = {"schedule": name, "no_triggers": rng.random() < 0.5} if is_backfill else {}
         no = self.harness.begin(name, **params, is_partial=is_partial and not fields, **fields)
         self.model.runs[no] = _Run("" if is_partial and not fields else name, params, fields.get("no_triggers", False))
 
@@ -257,18 +259,18 @@ class Trial:
         if isinstance(command, c.FillSlots):
             self.seen["fill"] += 1
             self.harness.apply(command)
-        elif self.rng.random() < 0.9:
+        elif isinstance(command, c.FireTrigger) and self.rng.random() < 0.9:
             self._fire(command)
 
     def _fire(self, command: c.FireTrigger) -> None:
         model = self.model
         cause, generation = map(int, command.event.split()[1:])
         run = model.runs.get(cause)
-        value = model.value_of(run) if run is not None and run.flow in model.flows else None
+        value = model.value_of(run) if run is not None and run.flow in model.flows else ""
         inputs = model.waiting().get(value, ())
         is_latest = bool(inputs) and max(inputs, key=lambda no: model.runs[no].ended) == cause
         is_current = command.version == self.harness.engine.state.deployments["report"].number
-        is_due = is_current and is_latest and run.generation == generation and not self.is_filling
+        is_due = is_current and is_latest and model.runs[cause].generation == generation and not self.is_filling
         expected = is_due and not model.is_reporting(value)
         refused = self.harness.apply(command).refused
         assert (refused is None) == expected, f"{command}: {refused}"
