@@ -13,6 +13,7 @@ import zlib
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import lru_cache
+from tokenize import TokenError
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from graft.plan.actions import ExecAction, RunAction
@@ -58,7 +59,7 @@ class Appends:
         self._command: CommandFiles | None = None
         self._has_python_appends = False
         action = assignment.node.action
-        with suppress(OSError, TypeError):  # there is no source
+        with suppress(OSError, TypeError, SyntaxError, TokenError):  # There is no source, or it has been edited.
             if function is not None:
                 self._has_python_appends = _function_appends(function)
             elif isinstance(action, (RunAction, ExecAction)):
