@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import pwd
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -91,3 +92,13 @@ def test_becoming_another_user_is_permanent() -> None:
     )
     assert (done.returncode, done.stderr) == (0, b"")
     assert list(map(int, done.stdout.split())) == [user.uid, user.uid, user.gid, user.gid, *user.groups]
+
+
+@pytest.mark.release
+def test_spare_has_imported_the_compiler_and_started_no_thread():
+    """A thread from before its `Hello` would keep the privileges that a shared host drops."""
+    program = (
+        "import sys, threading; from graft.worker.hosts.__main__ import import_ahead; import_ahead(); "
+        "assert threading.active_count() == 1; assert 'graft_dsl.compiler' in sys.modules"
+    )
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=120)
