@@ -53,7 +53,11 @@ function columnsOf(app: App, workers: string[] | undefined): Column<Release>[] {
       className: "end numeric",
       cell: ({ live_runs, release }) => <RunCount count={live_runs} app={app.name} release={release} />,
     },
-    { title: "Finished", className: "end numeric wide-only", cell: (release) => formatCount(release.finished_runs ?? 0) },
+    {
+      title: "Finished",
+      className: "end numeric wide-only",
+      cell: (release) => formatCount(release.finished_runs ?? 0),
+    },
     { title: "Failed", className: "end numeric", cell: (release) => formatCount(release.failed_runs ?? 0) },
     {
       title: "Parked",
