@@ -45,7 +45,7 @@ OTHER_NUMBERS = set(
     running running_steps schedule_count scopes seq size sizes slots start start_nonce started state_hash
     steps_without_worker store_quota_bytes store_used_bytes stored_bytes succeeded taken template term tolerated
     took_ms total trigger_count unfinished unserved update_number upgrades used usual value version waiting
-    broken_by waiting_runs workers""".split()  # noqa: SIM905
+    broken_by failed_runs finished_runs percent waiting_runs workers""".split()  # noqa: SIM905
 )
 OTHER_NUMBERS.add("idle")  # It holds pairs of timestamps, but is in `json_records.OMITTED`.
 POSITIONS = {"ItemQuery.at", "OutlineQuery.at"}

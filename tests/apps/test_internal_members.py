@@ -7,7 +7,7 @@ import graft
 PUBLIC = """
     aadvance acancel advance aenqueued around_step aruns asettle cancel directory drain_seconds enqueued flow flows
     location max_steps name on_start outbox queues relay_outbox release runs settle task testing
-    aschedule aschedules aunschedule schedule schedules unschedule
+    candidate aschedule aschedules aunschedule schedule schedules unschedule
 """
 
 

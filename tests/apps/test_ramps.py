@@ -5,7 +5,6 @@ import re
 from functools import partial
 
 import pytest
-import trio
 
 import graft
 from graft.api.starts import Start
@@ -35,7 +34,6 @@ async def welcome() -> None: ...
 
 async def ramping(shop, plan=None):  # noqa: F811
     await shop.workers.connect("A")
-    await trio.sleep(0.002)  # A rollback is told by the times of the registrations.
     await shop.workers.connect("B", plan, is_candidate=True)
 
 

@@ -37,6 +37,7 @@ def test_all_expected_commands_are_registered() -> None:
         "queue",
         "failover",
         "recover",
+        "release",
         "rm",
         "status",
     } == set(CONTRACT.split())

@@ -118,6 +118,8 @@ def requests_for(method, values):
         return [
             pb.ActRequest(act=operation, **pick(attrs.fields_dict(record))) for operation, record in OPERATIONS.items()
         ]
+    if method.name in ("ChooseRelease", "RampRelease"):
+        return [method.request(name=values["app"], version="v1")]
     if method.name == "Attach":  # it would stay attached; `tests/apps/test_attach.py` covers its namespace
         return [method.request()]
     if method.name == "WaitMany":
@@ -170,7 +172,7 @@ async def call_routes(http, namespace, values, methods=("GET", "POST", "PUT", "D
     responses = {}
     for route in all_routes():
         if route.rule != PUBLIC and route.method in methods:
-            given = values | {"q": "conf", "start": "2020-01-01", "keys": "new"}
+            given = values | {"q": "conf", "start": "2020-01-01", "keys": "new", "release": "v1", "percent": 1}
             given |= {"name": values["schedule"]} if route.path.startswith("/schedules") else {}
             query = {p.name: given[p.name] for p in route.parameters if p.is_required and p.location == "query"}
             query |= {"q": given["q"]} if route.name == "find_log_lines" else {}
