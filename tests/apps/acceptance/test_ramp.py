@@ -43,14 +43,18 @@ def discount(run: str, cents: int) -> int:
     return -cents
 
 
+@graft.task(effect="pure")
+def validate(cents: int) -> None:
+    if cents < 0:
+        raise ValueError("the price is negative")
+
+
 def is_paid(run: str, cents: int) -> bool:
     return ledger.is_paid(run)
 
 
 @graft.task(effect="once", check=is_paid, check_delay="0s")
 def charge(run: str, cents: int) -> None:
-    if cents < 0:
-        raise ValueError("declined")
     ledger.pay(run, cents)
 
 
@@ -61,6 +65,7 @@ async def order(run: str, cents: int, needs_review: bool) -> int:
         cents = await discount(run, cents)
     if needs_review:
         await graft.signal("reviewed")
+    await validate(cents)
     await charge(run, cents)
     return cents
 
@@ -141,7 +146,7 @@ async def test_a_faulty_release_is_ramped_rolled_back_and_redone(tmp_path, proce
             await send(good.port, f"/orders/{run}/review")
 
         async def is_repaired():
-            """Redo again what has failed or parked since: the first redo skips a run with a step in progress."""
+            """Redo the runs that have parked since. A member without a worker cannot tell beforehand that they will."""
             (app,) = await read(engine, "apps")
             if any(release.parked_runs for release in app.releases):
                 await graft(*redo, check=False)
