@@ -17,7 +17,7 @@ NAMES = sorted(path.name.removesuffix("_corrected.py") for path in FLOWS.glob("*
 # A part of the finding for each bug that the simulator detects.
 FINDINGS = {
     "abandoned_handler": "restarted without answering the request `price`",
-    "fresh_key": "calling `charge` again after it failed",
+    "fresh_key": "2 items instead of 1 in world.payments.charges",
     "invoice_conflict": "`record` cannot recover",
     "offset_backfill": "`fill_domains` is not safe to retry",
     "popped_job": "`drain` is not safe to retry",
