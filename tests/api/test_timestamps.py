@@ -23,8 +23,7 @@ from graft.api.timestamps import iso
 from graft.api.wire import RECORDS
 from graft.cli.render.apps import app_records
 from graft.cli.render.deployments import deployment_record, flow_record, trigger_record
-from graft.cli.render.named_queues import named_queue_record
-from graft.cli.render.queues import queue_records
+from graft.cli.render.queues import named_queue_record, queue_records
 from graft.plan import Node, Plan
 from graft.plan.actions import PythonAction
 from tests.support.plans import plan_of

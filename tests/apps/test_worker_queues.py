@@ -7,7 +7,7 @@ import trio
 
 import graft
 from graft.cli.render.apps import print_apps
-from graft.cli.render.named_queues import print_named_queues
+from graft.cli.render.queues import print_named_queues
 from graft.errors import InvalidFlow, UsageError
 from graft.testing import play
 from graft.web.routes.apps import list_stranded_work

@@ -9,7 +9,7 @@ from graft.plan import DeclaredPool
 from graft.programs.dag_builder import inspection
 from graft.service.local import LocalService
 from graft.service.status import cluster_status
-from graft.use_cases.flows.cluster_pools import undeclared_pool_warnings
+from graft.use_cases.flows.executors import undeclared_pool_warnings
 from graft_dsl.compiler import compile_documents
 from graft_dsl.python.builder import build_object
 from tests.async_flows.sites import open_site, steady_clock  # noqa: F401

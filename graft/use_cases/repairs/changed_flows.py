@@ -36,9 +36,9 @@ from graft.statuses import BAD, FINAL
 from graft.use_cases.explanations.outline import plan_nodes, plan_path, walk_nodes
 from graft.use_cases.flows.pinning import project_modules
 from graft.use_cases.repairs.changes import bundled_files
-from graft.use_cases.repairs.exclusions import as_selected
 from graft.use_cases.repairs.parked import parked_steps
 from graft.use_cases.repairs.run_records import off_loop
+from graft.use_cases.repairs.upgrade_preview import as_selected
 from graft.usercode.by_value.files import is_by_value
 from graft.usercode.importer import source_of
 from graft.utilities.toml_parser import parse_toml

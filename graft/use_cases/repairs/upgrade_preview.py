@@ -12,11 +12,13 @@ from attrs import frozen
 from graft.api.json_records import walk_steps
 from graft.errors import RunConflict
 from graft.plan.calls import is_function
+from graft.plan.flow_paths import inherit_flow_paths
 from graft.plan.migration import NodeChange, compare_plans
-from graft.statuses import BLOCKED_BY_FAILURE, FINAL, NEVER_STARTED, NOT_SELECTED
+from graft.plan.partial_runs import isolate_like
+from graft.plan.targets import with_same_targets
+from graft.statuses import BLOCKED_BY_FAILURE, FINAL, NEVER_STARTED, NOT_SELECTED, REUSED
 from graft.use_cases.explanations.failures import undone_steps
 from graft.use_cases.explanations.outline import plan_path, topological_order
-from graft.use_cases.repairs.exclusions import as_selected
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -49,6 +51,15 @@ class NodeEffect:
     @property
     def text(self) -> str:
         return f"{self.path} ({self.reason})" if self.reason else self.path
+
+
+def as_selected(view: RunView, flow: Plan) -> Plan:
+    """Return the plan that a run gets from `flow`, which differs if it was started with `--only` or `--up-to`."""
+    flow = inherit_flow_paths(view.plan, flow)
+    if view.plan.up_to:
+        return with_same_targets(view.plan, flow)
+    is_partial = any(step.reason in (NOT_SELECTED, REUSED) for step in view.steps)
+    return isolate_like(view.plan, flow) if is_partial else flow
 
 
 def upgrade_effects(

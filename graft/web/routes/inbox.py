@@ -1,4 +1,4 @@
-"""Routes that list what is waiting for a user, and the answers that approvals got."""
+"""Routes that list what is waiting for a user, and the forms and answers of approvals."""
 
 from __future__ import annotations
 
@@ -10,13 +10,15 @@ from attrs import frozen
 
 from graft.api.inspection import EventQuery
 from graft.api.json_records import walk_steps
+from graft.api.params import ParamView, param_view
 from graft.api.protocol import RunReader
 from graft.api.runs import InboxItem, StepView
 from graft.plan.actions import WaitAction
 from graft.plan.tags import displayed
 from graft.reasons import parse_reason
 from graft.statuses import FINAL
-from graft.use_cases.explanations.outline import node_at, run_nodes
+from graft.use_cases.explanations.outline import node_at, plan_path, run_nodes
+from graft.web.problems import not_found
 from graft.web.records import Cursor, Limit, paginate
 from graft.web.routing import Route
 
@@ -97,7 +99,24 @@ async def list_answers(reader: RunReader, run_id: str) -> AnswerList:
     return AnswerList(answers)
 
 
+@frozen
+class ApprovalForm:
+    """The fields that an approver fills in."""
+
+    fields: list[ParamView]
+
+
+async def get_approval_form(reader: RunReader, run_id: str, path: str) -> ApprovalForm:
+    """Describe the fields of the approval at `path`, which need not have started."""
+    nodes = run_nodes(await reader.get(run_id, around=path, summarize=True))
+    node = nodes.get(path) or nodes.get(plan_path(path))
+    if node is None or not isinstance(node.action, WaitAction) or node.action.signal:
+        raise not_found(f"run {run_id} has no approval {path[:200]}")
+    return ApprovalForm([param_view(field) for field in node.action.fields])
+
+
 ROUTES = (
+    Route("GET", "/runs/{run_id}/approval", get_approval_form, "Workflows/Get"),
     Route("GET", "/inbox", list_inbox, "Workflows/Inbox"),
     Route("GET", "/runs/{run_id}/answers", list_answers, "Workflows/Get"),
 )

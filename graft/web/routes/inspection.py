@@ -1,4 +1,4 @@
-"""Routes that describe a run, its steps and its history, and the runs of a flow."""
+"""Routes that describe a run, its steps, its history and its conversations, and the runs of a flow."""
 
 from __future__ import annotations
 
@@ -27,6 +27,7 @@ from graft.errors import UsageError
 from graft.platform.wall_clock import now_ms
 from graft.statuses import FINAL, STATUSES
 from graft.use_cases.explanations.inspection.agent_steps import has_conversation
+from graft.use_cases.explanations.inspection.conversation import ConversationPage, read_conversation
 from graft.use_cases.explanations.inspection.flows import read_grid, read_trends
 from graft.use_cases.explanations.inspection.records import (
     EventList,
@@ -48,12 +49,13 @@ from graft.use_cases.explanations.inspection.tree import read_shape
 from graft.use_cases.operations.run_versions import read_versions
 from graft.use_cases.repairs.live_upgrades import is_upgradable
 from graft.web.live import EVENT_STREAM, Coalescer, Update, event_stream, message
-from graft.web.records import Cursor, Limit
+from graft.web.records import Cursor, Limit, decode_cursor, encode_cursor
 from graft.web.routing import Call, Route
 
 StepPath = Annotated[str, Meta(max_length=4096, description="The path of a step, such as `deploy/upload[2]`.")]
 At = Annotated[int, Meta(ge=0, le=1 << 53, description="The `seq` of an event, to return the state just after it.")]
 Position = Annotated[int, Meta(ge=0, le=1 << 30, description="The position of a call in its flow, from 0.")]
+StepLimit = Annotated[int, Meta(ge=1, le=200, description="The maximum number of steps whose entries are returned.")]
 
 
 def _number(cursor: str) -> int | None:
@@ -215,7 +217,16 @@ async def get_flow_trends(reader: RunReader, name: str, limit: Limit = 100) -> F
     return await read_trends(reader, name, limit, now_ms())
 
 
+async def get_conversation(
+    reader: RunReader, run_id: str, cursor: Cursor = "", limit: StepLimit = 40
+) -> ConversationPage:
+    """Return the latest messages, tool calls and approvals of a run's agents. The next page has earlier ones."""
+    page = await read_conversation(reader, run_id, decode_cursor(cursor, str) or "", limit)
+    return ConversationPage(page.items, encode_cursor(page.next_cursor))
+
+
 ROUTES = (
+    Route("GET", "/runs/{run_id}/conversation", get_conversation, "Workflows/Step"),
     Route("GET", "/runs/{run_id}", get_run, "Workflows/Inspect"),
     Route("GET", "/runs/{run_id}/graph", get_graph, "Workflows/Inspect"),
     Route("GET", "/runs/{run_id}/step", get_step, "Workflows/Step"),

@@ -8,23 +8,16 @@ from graft.cli.commands.cluster.forced_failover import forced_options
 from graft.cli.commands.cluster.member import json_option
 from graft.cli.options.cluster import call_cluster
 from graft.cli.options.location import location_options
-from graft.cli.options.timeouts import parse_timeout
+from graft.cli.options.times import timeout_option
 from graft.cli.render.terminal import note, out, out_json
-from graft.use_cases.cluster.failover import fail_over
+from graft.use_cases.cluster.members import fail_over
 from graft.use_cases.connections.location import Location
 from graft.utilities.safe_text import plain_text
 
 
 @click.command("failover", short_help="Move a cluster to its standby region.")
 @click.argument("regions", metavar="[REGION]...", nargs=-1)
-@click.option(
-    *("--timeout", "seconds"),
-    metavar="DURATION",
-    default="30m",
-    show_default=True,
-    callback=lambda _ctx, _param, text: parse_timeout(text),
-    help="Maximum wait for replication and running steps.",
-)
+@timeout_option("30m", "Maximum wait for replication and running steps.")
 @click.option("--allow-missing-files", is_flag=True, help="Do not wait for stored files that cannot be copied.")
 @json_option
 @location_options

@@ -19,7 +19,7 @@ from graft.api.runs import RunSummary
 from graft.cli.options.cluster import call_service
 from graft.cli.options.location import location_options
 from graft.cli.options.runs import StepName, Utf8String, run_argument, waiting_options
-from graft.cli.options.timeouts import parse_timeout
+from graft.cli.options.times import timeout_option
 from graft.cli.render.terminal import note, out_json
 from graft.errors import RunConflict, UsageError
 from graft.plan.calls import choose_keys_hint
@@ -286,13 +286,8 @@ def signal(
 @click.argument("name", metavar="NAME", type=Utf8String())
 @click.argument("content", metavar="[JSON]", required=False)
 @click.option("--id", type=Utf8String(), metavar="ID", help="An idempotency key: a repeat gets the first reply.")
-@click.option(
-    "--timeout",
-    "seconds",
-    default="60s",
-    metavar="DURATION",
-    callback=lambda _ctx, _param, text: parse_timeout(text),
-    help="How long to wait for the reply (default: 60s). A plain number is in seconds.",
+@timeout_option(
+    "60s", "How long to wait for the reply (default: 60s). A plain number is in seconds.", show_default=False
 )
 @start_option
 @params_option

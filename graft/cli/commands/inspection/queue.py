@@ -10,7 +10,7 @@ from graft.cli.options.common import reason_option
 from graft.cli.options.location import location_options
 from graft.cli.options.stale import stale_option
 from graft.cli.read_session import read_or_stale
-from graft.cli.render.named_queues import named_queue_record, print_named_queues
+from graft.cli.render.queues import named_queue_record, print_named_queues
 from graft.cli.render.terminal import note, out_json
 from graft.errors import UsageError
 from graft.use_cases.connections.location import Location
