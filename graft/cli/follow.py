@@ -7,7 +7,6 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, aclosing, contextmanager, nullcontext, suppress
-from functools import partial
 from operator import methodcaller
 from typing import IO, Any, cast
 
@@ -253,10 +252,6 @@ def detached_text(engine: Service, run_id: str, flags: str = "", *, persistent: 
     return f"stopped; continue with `graft resume {run_id}{flags}`" if persistent else "stopped"
 
 
-def _notify(spans: list[Span], screen: Screen) -> None:
-    screen.notify(spans)
-
-
 def _outages(view: RunView) -> dict[str, str]:
     """Return a message for each unreachable executor, keyed by the part before its cause, which may vary."""
     outages = (parse_reason(step.reason).outage for step in walk_steps(view.steps) if step.status == "running")
@@ -368,10 +363,15 @@ class _Follower:
             silence_broken_pipes()
             self._screen = Screen()
 
+    def _notify(self, text: str) -> None:
+        """Show a notice, or clear the last one with ""."""
+        self._show(lambda screen: screen.notify([(text, "yellow")] if text else []))
+
     async def _cancel_on_request(self) -> None:
         await self._cancel_requested.wait()
-        text = "cancelling: stopping steps and running `finally` (press Ctrl-C again to exit now and resume later)"
-        self._show(lambda screen: screen.notify([(text, "yellow")]))
+        self._notify(
+            "cancelling: stopping steps and running `finally` (press Ctrl-C again to exit now and resume later)"
+        )
         with suppress(RunConflict):  # it has just finished
             await self._engine.submit(Cancel(self._run_id))
 
@@ -399,15 +399,14 @@ class _Follower:
     def _report_others(self, text: str) -> None:
         if text != self._notice and not self._cancel_requested.is_set():
             self._notice = text
-            self._show(partial(_notify, [(text, "yellow")] if text else []))
+            self._notify(text)
 
     def _report_paused(self) -> None:
         """Show or clear the notice for a paused run."""
         if self._board.paused == MANUAL and self._wait and not self._cancel_requested.is_set():
-            text = f"paused: running steps will finish, the rest wait for `graft unpause {self._run_id}`"
-            self._show(lambda screen: screen.notify([(text, "yellow")]))
+            self._notify(f"paused: running steps will finish, the rest wait for `graft unpause {self._run_id}`")
         elif not self._cancel_requested.is_set():
-            self._show(lambda screen: screen.notify([]))
+            self._notify("")
 
     async def _poll_progress(self) -> None:
         while True:
@@ -428,8 +427,7 @@ class _Follower:
             reason = await self._queue_reason() if is_stuck or self._board.root.status == "queued" else ""
             if reason != reported and not self._cancel_requested.is_set():
                 reported = reason
-                spans = [(reason, "yellow")] if reason else []
-                self._show(partial(_notify, spans))
+                self._notify(reason)
 
     async def _poll_outages(self) -> None:
         """Report each outage of an executor once, however many steps wait for it."""
@@ -446,7 +444,7 @@ class _Follower:
                     return
                 if outages.keys() != reported:
                     reported = set(outages)
-                    self._show(partial(_notify, [("; ".join(outages.values()), "yellow")] if outages else []))
+                    self._notify("; ".join(outages.values()))
 
     async def _queue_reason(self) -> str:
         """Return why the run or its first queued step is queued, or "" if nothing is queued any more."""
@@ -466,4 +464,4 @@ class _Follower:
     async def _is_blocked(self) -> bool:
         """Confirm against the current state that the run is blocked, since events may lag."""
         view = await self._engine.get(self._run_id, brief=True)
-        return await self.others.is_blocked(view, lambda text: self._show(partial(_notify, [(text, "yellow")])))
+        return await self.others.is_blocked(view, self._notify)

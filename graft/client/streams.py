@@ -45,9 +45,17 @@ def resumable_stream[T](
 
     The retry deadline starts over whenever `progress()` has changed.
     """
-    return background_stream(
-        nursery, lambda send: _retry_while_progressing(link, lambda channel, _: pump(channel, send), progress)
-    )
+
+    async def fill(send: trio.MemorySendChannel[T]) -> None:
+        while True:
+            before = progress()
+            try:
+                return await link.retry(lambda channel, _: pump(channel, send), streams=True)
+            except GraftError as error:
+                if not is_transient(error) or progress() == before:
+                    raise
+
+    return background_stream(nursery, fill)
 
 
 async def background_stream[T](
@@ -75,18 +83,6 @@ async def background_stream[T](
             raise failures[0]
     finally:
         scope.cancel()
-
-
-async def _retry_while_progressing(
-    link: Link, attempt: Callable[[Channel, int], Awaitable[None]], progress: Callable[[], int]
-) -> None:
-    while True:
-        before = progress()
-        try:
-            return await link.retry(attempt, streams=True)
-        except GraftError as error:
-            if not is_transient(error) or progress() == before:
-                raise
 
 
 @asynccontextmanager

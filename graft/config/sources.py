@@ -30,7 +30,6 @@ from graft.platform.pem import KEY_LABEL, is_pem_text
 
 PREFIX = "GRAFT_"
 DATA = "GRAFT_DATA"  # shorthand for GRAFT_STORAGE__DIRECTORY
-CONFIG = "GRAFT_CONFIG"
 URL_TIMEOUT_SECONDS = 10.0
 TLS_SUFFIXES = ("ca_file", "cert_file", "crl_file", "key_file", "tls_cert", "tls_key")
 UNRESOLVED_SECRET = "there is no such variable or file; give PEM text without `env:` or `file:`"

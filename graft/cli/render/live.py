@@ -7,7 +7,6 @@ steps that do not fit are summarized as counts (see `graft.cli.render.board`).
 from __future__ import annotations
 
 import time
-from types import TracebackType
 from typing import IO
 
 from rich.console import Console, Group
@@ -60,9 +59,7 @@ class LiveTree:
         self._live.start()
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self._keep_debugger_output()
         self._live.update(Group(), refresh=False)
         self._live.stop()

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import tempfile
 from collections.abc import AsyncGenerator, Collection, Iterator, Mapping
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, closing, suppress
 from pathlib import Path
 from typing import IO, Final, Protocol
 
@@ -123,8 +123,7 @@ def back_up_directory(data: Path, file: IO[bytes], *, with_files: bool = True) -
     Unapplied log entries are included only for a sole voter, since otherwise they may be uncommitted.
     """
     encoder, trailer = BackupEncoder(data), b""
-    store = open_reader(data)
-    try:
+    with closing(open_reader(data)) as store:
         replay = replay_unapplied(store, strict=True)
         if replay is None:
             applied, pending = store.bounds().applied, dict[str, dict[bytes, bytes | None]]()
@@ -135,8 +134,6 @@ def back_up_directory(data: Path, file: IO[bytes], *, with_files: bool = True) -
             removed = engine.state.removed
         state = BackupState(applied, pending, frozenset(removed), version_at(store, applied))
         references = write_state(store, state, file, encoder, with_files=with_files)
-    finally:
-        store.close()
     if with_files:
         blobs = BlobDirectory(data / FILES)
         files = FileWriter(blobs)

@@ -62,9 +62,9 @@ def _verify(blobs: BlobDirectory, name: str) -> str:
 
 def missing_files(data: Path) -> dict[str, str]:
     """Map each missing file's hash to a description of what references it."""
-    blobs, store = BlobDirectory(data / FILES), open_reader(data)
-    present = frozenset(blobs.hashes())
-    try:
+    blobs = BlobDirectory(data / FILES)
+    with closing(open_reader(data)) as store:
+        present = frozenset(blobs.hashes())
         view, runs = StateView(store), dict[str, int]()
         with suppress(StorageError):  # reported by the store check
             for run_no, value in read_roots(store, blobs):
@@ -77,5 +77,3 @@ def missing_files(data: Path) -> dict[str, str]:
             elif not runs[name]:
                 missing[name] = "a cached result"  # any others belong to removed runs
         return missing
-    finally:
-        store.close()

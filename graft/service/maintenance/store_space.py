@@ -69,11 +69,8 @@ class ValueUsage:
 
     def usage(self) -> Usage:
         """Return the usage of the store and the values together."""
-        return self._with(self._bytes)
-
-    def _with(self, size: int) -> Usage:
         usage = self._host.environment.store.usage()
-        return replace(usage, used_bytes=usage.used_bytes + size)
+        return replace(usage, used_bytes=usage.used_bytes + self._bytes)
 
     async def run(self) -> None:
         """Measure after changes, until cancelled."""

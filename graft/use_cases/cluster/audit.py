@@ -12,10 +12,10 @@ from typing import Any, Final
 import msgspec
 from attrs import define
 
-from graft.api.access import PAGE_ENTRIES, AuditPage
+from graft.api.access import PAGE_ENTRIES
 from graft.api.protocol import RunReader
 from graft.engine.records import CHAINS, ORIGINAL_CHAINS, canonical_json, entry_hash
-from graft.errors import GraftError, StoreCorrupt, UsageError
+from graft.errors import GraftError, StoreCorrupt
 from graft.observability.audit import REQUESTED
 
 Entry = dict[str, Any]
@@ -55,21 +55,11 @@ def parse_checkpoint(line: bytes) -> Mapping[str, Head] | None:
     return heads if set(ORIGINAL_CHAINS) <= heads.keys() <= set(CHAINS) else None
 
 
-async def _first_page(reader: RunReader, chain: str) -> AuditPage:
-    try:
-        return await reader.audit_page(chain)
-    except UsageError:
-        if chain in ORIGINAL_CHAINS:
-            raise
-    # The member runs a release without this chain, so its cluster cannot have begun to use it.
-    return AuditPage(1, 0, "", ())
-
-
 async def export_lines(reader: RunReader, *, with_entries: bool = True) -> AsyncGenerator[bytes]:
     """Yield the lines of an export. Entries that are appended meanwhile are omitted."""
     heads = {}
     for chain in CHAINS:
-        head = await _first_page(reader, chain)
+        head = await reader.audit_page(chain)
         if head.last or chain in ORIGINAL_CHAINS:
             heads[chain] = Head(head.last, head.last_hash)
         for start in range(head.first, head.last + 1, PAGE_ENTRIES) if with_entries else ():
@@ -90,7 +80,7 @@ async def latest_entries(
 
 
 async def _search(reader: RunReader, chain: str, matches: Callable[[Entry], bool], limit: int) -> list[Entry]:
-    head = await _first_page(reader, chain)
+    head = await reader.audit_page(chain)
     entries: list[Entry] = []
     completed: set[str] = set()
     for stop in range(head.last + 1, head.first, -PAGE_ENTRIES):

@@ -141,18 +141,13 @@ def _with_neighbors(modules: Iterable[Path], base: Path) -> Iterator[str]:
     visited = set[str]()
     while pending:
         visited.add(parent := pending.pop())
-        for entry in _list_directory(parent):
+        for entry in list(os.scandir(parent)):
             if not is_project_code(entry.path):
                 continue
             if entry.name.endswith(".py") and entry.is_file():
                 yield entry.path
             elif entry.name.isidentifier() and entry.name not in NEVER_RELOADED and _is_package(entry):
                 pending |= {os.path.realpath(entry.path)} - visited
-
-
-def _list_directory(directory: str) -> list[os.DirEntry[str]]:
-    with os.scandir(directory) as entries:
-        return list(entries)
 
 
 def _is_package(entry: os.DirEntry[str]) -> bool:

@@ -282,9 +282,6 @@ class _Paths:
     def __init__(self, paths: Iterable[str] = ()) -> None:
         self._paths = set(paths)
 
-    def add(self, paths: Iterable[str]) -> None:
-        self._paths.update(paths)
-
     def __contains__(self, path: str) -> bool:
         return bool(self._paths) and not self._paths.isdisjoint(_enclosing(path))
 

@@ -13,7 +13,8 @@ from graft.api import exit_codes
 from graft.cli.commands.authoring.sim_app import simulate_app
 from graft.cli.options.common import outside_option
 from graft.cli.options.help_sections import SectionedCommand
-from graft.cli.options.recorded_mocks import recording_options, resolve_recording
+from graft.cli.options.location import location_options
+from graft.cli.options.recorded_mocks import resolve_recording
 from graft.cli.render.counterexample_page import write_page
 from graft.cli.render.counterexamples import ReportedRun, TracePrinter, describe_frequency, finding_record, run_record
 from graft.cli.render.junit import write_junit
@@ -141,7 +142,10 @@ def _price(ctx: click.Context, param: click.Parameter, price: float | None) -> f
 @click.option("--hourly-cost", metavar="PRICE", type=float, callback=_price, help="With --workload: price per member.")
 @click.option("--json", "as_json", is_flag=True, help="Print each finding and a final summary as JSON Lines.")
 @outside_option
-@recording_options
+@click.option("--from", metavar="RUN", help="Take params, results and durations from a recorded run.")
+@click.option("--save-mocks", metavar="FILE", help="With --from: save them as JSON, with secrets removed.")
+@click.option("--mocks", metavar="FILE", help="Take them from a file that --save-mocks wrote.")
+@location_options
 def command(
     flow: str | None,
     workload: str | None,

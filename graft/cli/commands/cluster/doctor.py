@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from contextlib import suppress
 from pathlib import Path
 from shlex import quote
@@ -10,6 +9,7 @@ from shlex import quote
 import click
 
 from graft.api import exit_codes
+from graft.cli.commands.cluster.serve import config_sources
 from graft.cli.render.terminal import note, out, out_json, warn
 from graft.errors import InvalidConfig
 from graft.platform.mounts import network_storage_warning
@@ -61,7 +61,7 @@ def command(data: str, configs: tuple[str, ...], accept: bool, as_json: bool) ->
     root = require_data_directory(data)
     if warning := network_storage_warning(root):
         note(f"warning: {warning}")
-    configs = configs or tuple(filter(None, [os.environ.get("GRAFT_CONFIG")]))
+    configs = config_sources(configs)
     unlock_directory(root, configs)
     warnings = check_isolation(root, configs)
     for warning in warnings:

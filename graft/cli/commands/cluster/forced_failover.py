@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, cast
 import click
 from click.core import ParameterSource
 
-from graft.cli.commands.cluster.serve import parse_assignments
+from graft.cli.commands.cluster.serve import config_sources, parse_assignments
 from graft.cli.options.cluster import call_service
 from graft.cli.options.recovery import STOPPED_AT_HINT, ProgressNotes, stopped_at_option
 from graft.cli.render.terminal import note, out, out_json
@@ -80,10 +80,10 @@ def _load_settings(files: tuple[str, ...], assignments: tuple[str, ...], locatio
     if location.is_remote and "server" not in location.inherited:
         hint = "run this on the member's machine, with --config instead of --server"
         raise UsageError("--force and --rejoin work on the data directory of a stopped member", hint=hint)
-    flags, named = parse_assignments(assignments), os.environ.get("GRAFT_CONFIG")
+    flags = parse_assignments(assignments)
     if location.data != DEFAULT_DATA_DIRECTORY and "data" not in location.inherited:
         flags["storage.directory"] = Flag(location.data, "--data")
-    return load(files or ((named,) if named else ()), environ=os.environ, flags=flags).settings
+    return load(config_sources(files), environ=os.environ, flags=flags).settings
 
 
 def _force(settings: Settings, regions: tuple[str, ...], is_confirmed: bool, stopped_at: int, as_json: bool) -> None:

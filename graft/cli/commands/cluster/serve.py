@@ -56,8 +56,7 @@ def command(files: tuple[str, ...], certs: str | None, stop_at_eof: bool, **sett
     from graft.use_cases.cluster.checks import check_member_executors
 
     flags = _flags(**settings)
-    named = os.environ.get("GRAFT_CONFIG")
-    sources = files or ((named,) if named else ())
+    sources = config_sources(files)
     if certs is not None:  # the file names depend on the member's name, which any source may set
         flags |= dict.fromkeys(("security.ca_file", "security.cert_file", "security.key_file"), Flag(certs, "--certs"))
     loaded = load(sources, environ=os.environ, flags=flags, check=check_member_executors)
@@ -74,6 +73,11 @@ def command(files: tuple[str, ...], certs: str | None, stop_at_eof: bool, **sett
     from graft.web.member import open_member_web
 
     return serve(loaded, stop_at_eof=stop_at_eof, web=open_member_web)
+
+
+def config_sources(files: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the values of `--config`, or else that of GRAFT_CONFIG."""
+    return files or tuple(filter(None, [os.environ.get("GRAFT_CONFIG")]))
 
 
 def _flags(

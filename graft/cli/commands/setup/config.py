@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from graft.cli.commands.cluster.serve import config_option
+from graft.cli.commands.cluster.serve import config_option, config_sources
 from graft.cli.render.terminal import note, out
 from graft.use_cases.cluster.checks import (
     check_certificates,
@@ -22,7 +22,7 @@ from graft.utilities.safe_text import plain_text
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from graft.config import Loaded, Settings
+    from graft.config import Settings
     from graft.config.conversion import Violation
 
 
@@ -41,9 +41,9 @@ def show(files: tuple[str, ...], origin: bool, as_json: bool) -> None:
     The environment overrides files, which override the defaults. The output is a valid TOML configuration, with secrets
     hidden.
     """
-    from graft.config import rendering
+    from graft.config import load, rendering
 
-    loaded = _load(files)
+    loaded = load(config_sources(files), environ=os.environ)
     if not as_json:
         out(plain_text(rendering.render(loaded, origin=origin).rstrip("\n")))
         return
@@ -87,11 +87,3 @@ def check(files: tuple[str, ...], no_certs: bool) -> None:
         note(plain_text(f"`graft serve` also requires: `{'.'.join(missing.path)}`: {missing.message}{tail}"))
     verdict = "valid, but `graft serve` needs additional flags or GRAFT_ variables" if lacking else "ok"
     out(f"{', '.join(files)}: {verdict}")
-
-
-def _load(files: tuple[str, ...]) -> Loaded:
-    from graft.config import load
-    from graft.config.sources import CONFIG
-
-    named = os.environ.get(CONFIG)
-    return load(files or ((named,) if named else ()), environ=os.environ)

@@ -15,24 +15,21 @@ from graft.plan.undo_blocks import undone_path
 from graft.plan.validators import is_validator
 from graft.statuses import BAD, FINAL
 from graft.use_cases.explanations.health import latest_runs
-from graft.use_cases.explanations.inspection.records import FlowGrid, FlowTrends, GridCell, GridRow, RunDuration
+from graft.use_cases.explanations.inspection.records import (
+    FlowGrid,
+    FlowTrends,
+    GridCell,
+    GridRow,
+    RunDuration,
+    build_from,
+)
 from graft.use_cases.explanations.inspection.tree import OutlineTree
 
 MAX_ROWS: Final = 300
 
 
 def _duration(run: RunSummary, now: int) -> RunDuration:
-    return RunDuration(
-        run.run_id,
-        run.condition,
-        run.started_at,
-        run.took_ms(now),
-        run.schedule,
-        run.scheduled_for,
-        run.tolerated,
-        run.is_parked,
-        run.is_queued,
-    )
+    return build_from(RunDuration, run, status=run.condition, took_ms=run.took_ms(now))
 
 
 def _percentile(results: Iterable[RunDuration | GridCell | None], percent: int) -> int | None:

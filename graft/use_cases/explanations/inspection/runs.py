@@ -55,9 +55,7 @@ def run_detail(outline: RunOutline, now: int) -> RunDetail:
         signals=tuple(sorted({wait.signal for wait in waits if wait.signal})),
         operations=tuple(_operations(view)),
         parent=view.run_id.rpartition(HOOK_MARK)[0] or None,
-        hooks=tuple(
-            RunLink(hook.run_id, hook.name, hook.condition, hook.is_parked, hook.is_queued) for hook in view.hooks
-        ),
+        hooks=tuple(build_from(RunLink, hook, status=hook.condition) for hook in view.hooks),
         last_event=outline.seq,
         is_async=is_async(view.plan.root),
     )
