@@ -38,24 +38,31 @@ def isolate_like(partial: Plan, flow: Plan) -> Plan:
     """Return `flow` with the isolation, if any, of the plan of a partial run."""
     # A run of a node outside the flow's `targets` has the plan of the whole flow.
     source = flow if partial.targets else whole_flow(flow)
-    for node in source.root.nodes:
-        if partial.root.outputs == outputs_of(node.name):
-            return isolate(source, node.name)
-    return flow
+    name = isolated_node(partial.root.outputs)
+    return isolate(source, name) if any(node.name == name for node in source.root.nodes) else flow
 
 
-def is_partial(plan: Plan) -> bool:
-    """Return whether a plan is one for `--up-to`, or has the outputs of one for `--only`."""
-    return bool(plan.up_to) or any(plan.root.outputs == outputs_of(node.name) for node in plan.root.nodes)
+def isolated_node(outputs: Tree | None) -> str:
+    """Return the node for which `isolate` has built these outputs, or ""."""
+    match outputs:
+        case ("dict", (("const", str(name)), _)) if outputs == outputs_of(name):
+            return name
+    return ""
+
+
+def declared_outputs(outputs: Tree) -> Tree:
+    """Return a flow's own outputs, in an equivalent form if theirs is the one that marks a plan for `--only`."""
+    name = isolated_node(outputs)
+    return ("dict", (("const", name), _or_null(_or_null(("var", f"{name}.out"))))) if name else outputs
 
 
 def outputs_of(*names: str) -> Tree:
     """Build the outputs of a partial run: a table of the given nodes' results, with null for those that have none."""
+    return ("dict", *((("const", name), _or_null(("var", f"{name}.out"))) for name in names))
 
-    def result(name: str) -> Tree:
-        return ("call", "default", (("var", f"{name}.out"), ("const", None)), ())
 
-    return ("dict", *((("const", name), result(name)) for name in names))
+def _or_null(value: Tree) -> Tree:
+    return ("call", "default", (value, ("const", None)), ())
 
 
 def names_read(plan: Plan, node: Node) -> set[str]:

@@ -586,9 +586,11 @@ class LocalService(StateReader):
         runs = await self._current_runs()
         return await runs.queue_pauses.resume(self.namespace, app, name, reason, by=self._user)
 
-    async def backfill_schedule(self, name: str, times: Sequence[int], parallel: int = 1) -> Sequence[str]:
-        runs = await self._current_runs()
-        return self._local(await runs.schedule_operations.backfill(self._stored(name), times, parallel, by=self._user))
+    async def backfill_schedule(
+        self, name: str, times: Sequence[int], parallel: int = 1, no_triggers: bool = False
+    ) -> Sequence[str]:
+        backfill = (await self._current_runs()).schedule_operations.backfill
+        return self._local(await backfill(self._stored(name), times, parallel, no_triggers=no_triggers, by=self._user))
 
     async def trigger_schedule(self, name: str, run_id: str | None = None) -> str:
         runs = await self._current_runs()

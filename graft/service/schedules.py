@@ -113,7 +113,9 @@ class ScheduleOperations:
                 raise
         return await self.trigger(name, run_id, by=by)  # a concurrent repeat started it, with another scheduled time
 
-    async def backfill(self, name: str, times: Sequence[int], parallel: int, *, by: str = "") -> list[str]:
+    async def backfill(
+        self, name: str, times: Sequence[int], parallel: int, *, no_triggers: bool = False, by: str = ""
+    ) -> list[str]:
         """Queue a run for each of `times` that has none, oldest first, and return their ids."""
         from graft.api.deployments import MAX_BACKFILL_BATCH
         from graft.service.backfill_limits import limit_parallel
@@ -129,7 +131,8 @@ class ScheduleOperations:
                 raise UsageError(f"{at} is not a past scheduled time of {name}")
             if view.run_no(run_id := scheduled_run_id(name, at)) is None:
                 params = scheduled_params(rule, graph.plan, at)
-                starts.append(Start(graph.plan, params, base, run_id, schedule=name, moment=at))
+                start = Start(graph.plan, params, base, run_id, schedule=name, moment=at, no_triggers=no_triggers)
+                starts.append(start)
             await trio.lowlevel.checkpoint()
         parallel = limit_parallel(graph.plan, ((str(start.run_id), start.params) for start in starts), parallel, now)
         return [await self._start(start, graph.hash, parallel, by) for start in starts]

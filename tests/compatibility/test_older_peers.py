@@ -1,11 +1,13 @@
-"""A real release below the floor is refused as a member and as a server, with the upgrade step."""
+"""A real release below the floor is refused with the upgrade step. The previous one lacks only new features."""
 
 from contextlib import closing
 
 import pytest
 import trio
 
-from graft.errors import Rejected
+from graft.api.operations import Retry, Upgrade
+from graft.api.starts import Start
+from graft.errors import Rejected, UsageError
 from tests.apps.harness import Project
 from tests.compatibility.async_histories import python_of
 from tests.compatibility.releases import PREVIOUS, UNSUPPORTED, VERSIONS, open_mixed_fleet, unpack_fixture
@@ -96,3 +98,33 @@ async def test_an_older_server_is_refused_before_any_change(unsupported, project
             [*python_of(unsupported), "-P", "-c", LIST_STORED, address], capture_stdout=True
         )
         assert stored.stdout == b"0 0\n"
+
+
+@pytest.mark.release
+async def test_no_triggers_is_refused_by_a_server_that_would_ignore_it(previous, tmp_path):
+    plan = plan_of(FLOW)
+    async with open_mixed_fleet(tmp_path, "a") as fleet:
+        fleet.start("a", previous)
+        await fleet.all_live()
+        async with fleet.client() as client:
+            for request in (
+                lambda: client.start_run(Start(plan, {}, no_triggers=True)),
+                lambda: client.submit(Retry("monday", no_triggers=True)),
+                lambda: client.submit(Upgrade("monday", plan, no_triggers=True)),
+                lambda: client.backfill_schedule("greet", [0], no_triggers=True),
+            ):
+                with pytest.raises(UsageError, match="too old for --no-triggers"):
+                    await request()
+
+
+@pytest.mark.release
+async def test_the_previous_client_lists_a_flow_with_a_join_and_a_late_hook(previous, project, tmp_path):
+    join = "triggers = [{ flow = ['a', 'b'], match = [] }]"
+    project.write("flow.toml", f"{FLOW}\n{join}\non.late = {{ after = '2h', run = 'true' }}")
+    async with open_mixed_fleet(tmp_path, "a") as fleet:
+        fleet.start("a")
+        await fleet.all_live()
+        address = fleet.processes["a"].address
+        assert project.graft("deploy", "flow.toml", GRAFT_SERVER=address)[0] == 0
+        stored = await trio.run_process([*python_of(previous), "-P", "-c", LIST_STORED, address], capture_stdout=True)
+        assert stored.stdout == b"0 1\n"

@@ -55,3 +55,11 @@ def test_a_join_whose_params_are_invalid_is_a_finding(tmp_path: Path) -> None:
     findings = simulator(tmp_path, REPORT.replace("outputs.rows", "outputs.lines")).baseline.findings
     assert findings[0].rule == "failed_trigger"
     assert "starts no run for day=mon" in findings[0].text
+
+
+def test_a_late_hook_that_no_run_reaches_is_no_gap(tmp_path: Path) -> None:
+    path = tmp_path / "report.toml"
+    path.write_text("nodes.sum.run = './sum'\non.late = { after = '2h', run = './page' }")
+    compiled = compile_file(path)
+    flow = FlowSimulator.of(compiled.plan, compiled.simulation, make_tier(CORE))
+    assert flow.coverage_report().never_ran == ("sum",)  # without a sweep

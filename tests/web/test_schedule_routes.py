@@ -1,5 +1,7 @@
 """Schedules and backfills over HTTP."""
 
+import pytest
+
 from graft.api.deployments import Deploy
 from tests.simulators.engine.invariants import check
 from tests.support.waiting import until
@@ -55,6 +57,20 @@ async def test_a_backfill_does_not_hold_up_regular_runs(api):
     api.engine.host.start_schedules()
     await until(lambda: len(api.engine.run_ids()) == 3)
     assert [api.engine.status(run_id) for run_id in api.engine.run_ids()] == ["running", "queued", "running"]
+
+
+@pytest.mark.parametrize("no_triggers", [False, True])
+async def test_a_backfill_counts_its_triggers_and_can_mute_them(api, no_triggers):
+    for name, text in {"f": DAILY.partition("nodes")[0], "report": "triggers = [{ flow = 'f' }]\n"}.items():
+        compiled = api.compile(f"{text}nodes.a.value = 1", name)
+        await api.service.deploy(Deploy(compiled.plan, str(api.base), "", compiled.schedules, compiled.triggers))
+    day = {"start": "2024-03-01", "end": "2024-03-01"}
+    for generation, request in enumerate([day, day | {"rerun": "all"}], 1):
+        assert (await api.read("/schedules/f/backfill", **request))["triggered"] == {"report": 1}
+        await api.post_ok("/schedules/f/backfill", **request, no_triggers=no_triggers)
+        await api.engine.wait_end(RUNS[0])
+        assert (await api.service.deployment("report")).triggers[0].pending == (0 if no_triggers else generation)
+    assert (await api.read("/schedules/f/backfill", **day))["triggered"] == {}
 
 
 async def test_invalid_ranges_start_nothing(api):

@@ -61,10 +61,8 @@ _EVENT_FIELDS: Final[dict[TriggerKind, dict[str, str]]] = {
     "flow": {"run_id": "string", "status": "string", "reason": "string", "params": "record", "outputs": "record"},
     "join": {"params": "record", "runs": "record"},
 }
-ANY_EVENT_TYPE: Any = (
-    "record",
-    tuple(dict(pair for fields in _EVENT_FIELDS.values() for pair in fields.items()).items()),
-)
+_ALL_FIELDS: Final = {name: type_ for fields in _EVENT_FIELDS.values() for name, type_ in fields.items()}
+ANY_EVENT_TYPE: Any = ("record", tuple(_ALL_FIELDS.items()))
 
 
 def kinds_in(table: Mapping[str, Any]) -> list[TriggerKind]:

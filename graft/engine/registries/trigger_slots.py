@@ -187,7 +187,7 @@ def _value_of(s: State, trigger: Trigger, run: Run) -> MatchedValue | None:
     """Return the value that a run's params have for a join, which may be new, or None if they have none."""
     declared = decode_trigger(trigger.rule)
     params = with_json_forms(decode_stored(s.shelf.params(run.no)))
-    public = {param.name for param in triggers.plan_of(s, run).root.params if not param.secret} & params.keys()
+    public = {param.name for param in s.pinned_plan(run.plan).plan.root.params if not param.secret} & params.keys()
     if any(name not in public or isinstance(params[name], list | dict | msgspec.Raw) for name in declared.match):
         return None
     parts = [f"{name}={_format_scalar(params[name])}" for name in declared.match]

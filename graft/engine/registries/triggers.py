@@ -23,10 +23,9 @@ from graft.engine.replay_rules import FIRING_EVICTION_RULES, PARTIAL_TRIGGER_RUL
 from graft.engine.state import State
 from graft.engine.suspects import PAUSED, retain_pause
 from graft.namespaces import namespace_of, unqualified
-from graft.plan import Plan
 from graft.plan.apps import declared_schedules, missing_flow_slot, release_of, split_slot_kind, trigger_entry
 from graft.plan.deployment import decode_trigger
-from graft.plan.partial_runs import is_partial
+from graft.plan.partial_runs import isolated_node
 
 MAX_PAST: Final = 20  # firings remembered per trigger
 MAX_TEXT_LENGTH: Final = 500
@@ -123,13 +122,6 @@ def pinned_runs(s: State) -> dict[int, str]:
     return {run: event.trigger for event in s.completions.values() for run in event.inputs or (event.run,)}
 
 
-def plan_of(s: State, run: Run) -> Plan:
-    """Return the plan of a run, which need not be in memory."""
-    if run.plan not in s.plans:
-        s.plans[run.plan] = s.shelf.plan(run.plan)
-    return s.plans[run.plan].plan
-
-
 def followers(s: State, run: Run) -> list[Trigger]:
     """Return the triggers that follow a run's flow, unless the run is a hook or only a part of that flow."""
     found = [
@@ -143,10 +135,11 @@ def followers(s: State, run: Run) -> list[Trigger]:
 def _is_partial(s: State, run: Run) -> bool:
     if s.meta.rules < PARTIAL_TRIGGER_RULES or run.schedule:
         return False
-    # A whole flow could declare the same outputs that `--only` gives a plan.
+    # In a plan that 0.10.0 has stored, a whole flow may have the outputs that mark `--only`.
     deployment = s.deployments.get(run.name)
     is_deployed = deployment is not None and any(version.plan == run.plan for version in deployment.versions)
-    return not is_deployed and is_partial(plan_of(s, run))
+    plan = s.pinned_plan(run.plan).plan
+    return not is_deployed and bool(plan.up_to or isolated_node(plan.root.outputs))
 
 
 def run_finished(s: State, run: Run) -> None:

@@ -1,4 +1,4 @@
-"""The backfill that `graft backfill` runs and waits for."""
+"""The backfill that `graft backfill` runs and waits for, and the queries that it shares with the HTTP API."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from graft.utilities.safe_text import plain_text
 
 if TYPE_CHECKING:
     from graft.api.deployments import Deploy
-    from graft.api.protocol import Service
+    from graft.api.protocol import RunReader, Service
     from graft.api.runs import RunSummary
     from graft.use_cases.repairs.changes import FileChange
     from graft.use_cases.repairs.reruns import Rerun
@@ -103,7 +103,8 @@ class Backfill:
 
     async def _start(self, time: int, params: dict[str, Any], base: Path) -> BackfillRun:
         """Start, resume or rerun the run for a scheduled time."""
-        run_id, existing = await self.find(time)
+        run_id = scheduled_run_id(self._schedule.name, time)
+        existing = await find_run(self._engine, self._schedule.name, time)
         generation = existing.generation if existing is not None and existing.status in FINAL else 0
         is_unchanged = self._generations.setdefault(run_id, generation) == generation
         if existing is None:
@@ -149,22 +150,24 @@ class Backfill:
         parts = [part for error in fatal_errors(view)[:1] for part in (error.node, error_title(error))]
         return ": ".join(filter(None, (*parts, plain_text(view.error_line))))
 
-    async def count_triggered(self, times: Sequence[int]) -> Counter[str]:
-        """Return how many runs of each deployed flow this backfill's runs can trigger at most, and directly."""
-        triggers = Counter[str]()
-        for flow in await self._engine.deployments():
-            declared = (await self._engine.deployment(flow.name)).content.triggers if flow.trigger_count else ()
-            triggers.update(flow.name for trigger in declared if self._compiled.plan.name in trigger.flows)
-        triggered = Counter[str]()
-        for time in times if triggers else ():
-            _, run = await self.find(time)
-            if run is None or run.status not in FINAL or (self._rerun is not None and self._rerun.selects(run)):
-                triggered += triggers
-        return triggered
 
-    async def find(self, timestamp: int) -> tuple[str, RunSummary | None]:
-        run_id = scheduled_run_id(self._schedule.name, timestamp)
-        try:
-            return run_id, await self._engine.summary(run_id)
-        except UnknownRun:
-            return run_id, None
+async def find_run(reader: RunReader, schedule: str, time: int) -> RunSummary | None:
+    await trio.lowlevel.checkpoint()  # a reader in this process never yields
+    try:
+        return await reader.summary(scheduled_run_id(schedule, time))
+    except UnknownRun:
+        return None
+
+
+async def count_triggered(reader: RunReader, schedule: str, times: Sequence[int], rerun: Rerun | None) -> Counter[str]:
+    """Return how many runs of each deployed flow a backfill can trigger at most, and directly."""
+    triggers = Counter[str]()
+    for flow in await reader.deployments():
+        declared = (await reader.deployment(flow.name)).content.triggers if flow.trigger_count else ()
+        triggers.update(flow.name for trigger in declared if schedule.partition(":")[0] in trigger.flows)
+    triggered = Counter[str]()
+    for time in times if triggers else ():
+        run = await find_run(reader, schedule, time)
+        if run is None or run.status not in FINAL or (rerun is not None and rerun.selects(run)):
+            triggered += triggers
+    return triggered

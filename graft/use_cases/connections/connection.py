@@ -161,9 +161,11 @@ class OwnerService(LocalService):
             await super().submit(operation)
         self._add_to_departure(operation.run_id)
 
-    async def backfill_schedule(self, name: str, times: Sequence[int], parallel: int = 1) -> Sequence[str]:
+    async def backfill_schedule(
+        self, name: str, times: Sequence[int], parallel: int = 1, no_triggers: bool = False
+    ) -> Sequence[str]:
         self._environments.bind_backfill_nowait(self._stored(name), times, self._caller)
-        run_ids = await super().backfill_schedule(name, times, parallel)
+        run_ids = await super().backfill_schedule(name, times, parallel, no_triggers)
         for run_id in run_ids:
             self._add_to_departure(run_id)
         return run_ids

@@ -87,8 +87,8 @@ def _with_keeper(service: Service, caller: Caller, keeper: RunKeeper) -> Service
         keeper.add(run_id := await service.trigger_schedule(name, run_id))
         return run_id
 
-    async def backfill_schedule(name: str, times: Sequence[int], parallel: int = 1) -> Sequence[str]:
-        keeper.add(*(run_ids := await service.backfill_schedule(name, times, parallel)))
+    async def backfill_schedule(name: str, times: Sequence[int], parallel: int, no_triggers: bool) -> Sequence[str]:
+        keeper.add(*(run_ids := await service.backfill_schedule(name, times, parallel, no_triggers)))
         return run_ids
 
     async def submit(operation: Operation) -> None:

@@ -6,7 +6,6 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import Annotated, Any, Final, Literal
 
-import trio
 from attrs import Factory, asdict, evolve, frozen
 from msgspec import Meta
 
@@ -15,9 +14,10 @@ from graft.api.dynamic_schedules import build_dynamic
 from graft.api.protocol import RunReader, Service
 from graft.api.repairs import OnStale
 from graft.api.runs import RunSummary
-from graft.errors import ErrorCode, RunConflict, UnknownFlow, UnknownRun, UsageError
+from graft.errors import ErrorCode, RunConflict, UnknownFlow, UsageError
 from graft.plan.deployment import CatchUp, Overlap, scheduled_run_id
 from graft.statuses import FINAL
+from graft.use_cases.bulk.backfills import count_triggered, find_run
 from graft.use_cases.operations.schedules import backfill_times, find_schedule, to_declaration
 from graft.use_cases.repairs.reruns import Rerun, RerunMode
 from graft.web.problems import Problem, not_found, to_problem
@@ -77,6 +77,7 @@ class BackfillRequest:
     Attributes:
         generations: If given, only these runs are rerun, and each only if it still has this generation.
         digests: Those of the preview, by run id. A run whose plan has changed is not rerun.
+        no_triggers: Fire no flow triggers. The runs still count as inputs of joins.
     """
 
     start: Bound
@@ -87,6 +88,7 @@ class BackfillRequest:
     on_stale: StalePolicy | None = None
     generations: dict[str, int] | None = None
     digests: dict[str, str] = Factory(dict)
+    no_triggers: bool = False
 
 
 @frozen
@@ -111,9 +113,10 @@ class BackfillTime:
 
 @frozen
 class BackfillPreview:
-    """The scheduled times in a range, oldest first."""
+    """The scheduled times in a range, oldest first, and the most runs of each flow that their runs may trigger."""
 
     items: list[BackfillTime]
+    triggered: dict[str, int]
 
 
 @frozen
@@ -206,10 +209,11 @@ async def preview_backfill(
     on_stale: StalePolicy | None = None,
 ) -> BackfillPreview:
     """List the past scheduled times in a range, and their existing runs."""
+    times = await _times(reader, name, start, end)
     items = []
     async with _open_rerun(call, reader, name, rerun, on_stale, force=force) as reruns:
-        for at in await _times(reader, name, start, end):
-            run = await _find_run(reader, name, at)
+        for at in times:
+            run = await find_run(reader, name, at)
             if run is None:
                 items.append(BackfillTime(at, scheduled_run_id(name, at), None))
                 continue
@@ -221,7 +225,7 @@ async def preview_backfill(
                 except UsageError as error:
                     item = evolve(item, refusal=to_problem(error))
             items.append(item)
-    return BackfillPreview(items)
+    return BackfillPreview(items, dict(await count_triggered(reader, name, times, reruns)))
 
 
 async def backfill_schedule(call: Call, service: Service, name: str, body: BackfillRequest) -> BackfillResult:
@@ -235,9 +239,10 @@ async def backfill_schedule(call: Call, service: Service, name: str, body: Backf
     result = BackfillResult((), 0)
     async with _open_rerun(call, service, name, body.rerun, body.on_stale, force=body.force) as reruns:
         if reruns is not None:
-            runs = [run for at in times if (run := await _find_run(service, name, at)) is not None]
-            result = await _rerun(service, evolve(reruns, digests=body.digests), runs, body)
-    started = await service.backfill_schedule(name, times, body.parallel)
+            runs = [run for at in times if (run := await find_run(service, name, at)) is not None]
+            rerun = evolve(reruns, digests=body.digests, no_triggers=body.no_triggers)
+            result = await _rerun(service, rerun, runs, body)
+    started = await service.backfill_schedule(name, times, body.parallel, body.no_triggers)
     return evolve(result, started=started, existing=len(times) - len(started))
 
 
@@ -280,14 +285,6 @@ async def _open_rerun(
     check = evolve(stale_check(call, policy), compares_runs=True)
     async with open_planner(check) as planner:
         yield Rerun(mode, version, planner, force)
-
-
-async def _find_run(reader: RunReader, name: str, time: int) -> RunSummary | None:
-    await trio.lowlevel.checkpoint()  # a reader in this process never yields
-    try:
-        return await reader.summary(scheduled_run_id(name, time))
-    except UnknownRun:
-        return None
 
 
 async def _times(reader: RunReader, name: str, start: str, end: str | None) -> list[int]:

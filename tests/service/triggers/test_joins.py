@@ -89,6 +89,14 @@ async def test_partial_and_muted_runs_fire_nothing(triggers, rule):
     assert await triggers.poll() == 1
 
 
+async def test_a_whole_flow_fires_although_its_outputs_read_like_those_of_only(triggers):
+    await triggers.deploy("flow = 'orders'")
+    flow = "nodes.rows.value = 3\noutputs.rows = '${ default(rows.out, null) }'"
+    await triggers.api.run(flow, "whole", name="orders")
+    assert (await triggers.service.get("whole")).outputs == {"rows": 3}
+    assert await triggers.poll() == 1
+
+
 async def test_a_join_does_not_close_a_loop(triggers):
     await triggers.deploy("flow = ['orders', 'clicks']\nmatch = []")
     await triggers.deploy("flow = 'f'", name="orders")

@@ -85,13 +85,25 @@ def test_rejections_stay_on_their_member(browser, page, cluster, tmp_path):
 def test_a_join_lists_its_values(browser, page, tmp_path):
     data = ("--data", tmp_path / "data")
     flow = "graft = 1\nname = '{}'\nparams.day.default = 'mon'\nnodes.a.value = 1\n"
-    (tmp_path / "orders.toml").write_text(flow.format("orders"))
+    (tmp_path / "orders.toml").write_text(flow.format("orders") + "schedules = [{cron = '@daily'}]")
     (tmp_path / "sum.toml").write_text(
         flow.format("sum") + "triggers = [{flow = ['orders', 'clicks'], match = ['day']}]"
     )
     graft("deploy", tmp_path / "sum.toml", *data)
+    graft("deploy", tmp_path / "orders.toml", *data)
     graft("run", tmp_path / "orders.toml", *data)
     with serve_ui(tmp_path / "data", browser) as ui:
         ui.open(page, "/flows/sum/triggers")
         expect(page.get_by_role("row", name="day=mon")).to_contain_text("Waiting for clicks")
         check_accessibility(page)
+
+        ui.open(page, "/flows/orders/schedules")
+        page.get_by_role("button", name="Backfill").click()
+        dialog = page.get_by_role("dialog")
+        dialog.get_by_label("From").fill("2024-03-01")
+        dialog.get_by_label("To", exact=True).fill("2024-03-02")
+        dialog.get_by_label("this may trigger 2 runs of sum").check()
+        with page.expect_response(lambda response: response.request.method == "POST") as posted:
+            dialog.get_by_role("button", name="Queue 2 runs").click()
+        assert posted.value.ok, posted.value.text()
+        assert posted.value.request.post_data_json["no_triggers"] is True

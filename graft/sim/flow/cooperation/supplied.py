@@ -34,7 +34,8 @@ def simulated_base(simulation: Simulation, flow: OtherFlow) -> str:
 
 
 def has_joins(simulation: Simulation) -> bool:
-    return any(flow.joins for reference, flow in simulation.flows.items() if reference in (simulation.deployed or ()))
+    deployed = (flow for reference, flow in simulation.flows.items() if reference in (simulation.deployed or ()))
+    return any(trigger.kind == "join" for flow in deployed for trigger in flow.triggers)
 
 
 def setup_commands(simulation: Simulation, adapt: Callable[[OtherFlow], Plan]) -> Iterator[Command]:
@@ -44,7 +45,7 @@ def setup_commands(simulation: Simulation, adapt: Callable[[OtherFlow], Plan]) -
     for plan in plans.values():
         yield RegisterPlan(encode(plan))
     for reference in simulation.deployed or ():
-        joins = simulation.flows[reference].joins
+        joins = [trigger for trigger in simulation.flows[reference].triggers if trigger.kind == "join"]
         for flow in simulation.flows.values():
             check_matched_params(joins, flow.plan)
         yield DeployFlow(plan_hash(plans[reference]), base=bases[reference], triggers=tuple(map(encode_trigger, joins)))

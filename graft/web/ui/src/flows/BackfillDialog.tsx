@@ -45,6 +45,7 @@ export function BackfillDialog({
   const [range, setRange] = useState({ start: "", end: "" });
   const [rerun, setRerun] = useState<"failed" | "all">();
   const [force, setForce] = useState(false);
+  const [noTriggers, setNoTriggers] = useState(false);
   const { waiting, repeat } = useRepeatBlocked();
   const limit = useFlow(flow).data?.max_runs_per_key;
   const query = { ...range, rerun, force };
@@ -61,12 +62,15 @@ export function BackfillDialog({
   const reruns = items.filter(({ is_rerun, refusal }) => is_rerun && !refusal);
   const refusals = items.flatMap(({ refusal }) => refusal ?? []);
   const count = items.filter(({ status }) => !status).length + reruns.length;
+  const triggered = Object.entries(preview.data?.triggered ?? {}).map(
+    ([follower, runs]) => `${plural(runs, "run")} of ${follower}`,
+  );
   async function submit(form: FormData) {
     let started = 0;
     const { succeeded, failed } = await repeat(reruns, async (batch) => {
       const generations = Object.fromEntries(batch.map(({ run_id, generation }) => [run_id, generation ?? 0]));
       const digests = Object.fromEntries(batch.map(({ run_id, digest }) => [run_id, digest ?? ""]));
-      const body = { ...query, generations, digests, parallel: Number(form.get("parallel")) };
+      const body = { ...query, generations, digests, parallel: Number(form.get("parallel")), no_triggers: noTriggers };
       const result = await unwrap(api.POST("/api/v1/schedules/{name}/backfill", { params: { path: { name } }, body }));
       started += result.started.length;
       return { succeeded: result.rerun ?? [], failed: result.failed ?? [] };
@@ -133,6 +137,12 @@ export function BackfillDialog({
         <label className="row">
           <input type="checkbox" checked={force} onChange={(event) => setForce(event.target.checked)} />
           Force: repeat steps that may run only once, and retry past cleanup
+        </label>
+      )}
+      {triggered.length > 0 && (
+        <label className="row">
+          <input type="checkbox" checked={noTriggers} onChange={(event) => setNoTriggers(event.target.checked)} />
+          Fire no triggers. Otherwise, this may trigger {triggered.join(", ")}
         </label>
       )}
       {waiting.length > 0 && (
