@@ -12,9 +12,11 @@ import traceback
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from graft.plan import DeclaredSecret
-from graft.plan.actions import RunAction
+from graft.plan.actions import PythonAction, RunAction
+from graft.plan.apps import AppRelease
 from graft.plan.records import Retry
 from tests.apps.worker_bench import open_app_bench
 from tests.support.attempts import value
@@ -106,7 +108,8 @@ async def test_only_a_final_failure_is_an_error(tmp_path, caplog):
         await bench.step(declines, retry=Retry(2), attempt=2)
         await bench.step(declines, retry=Retry(2, never=("python.ValueError",)))
         await bench.do(RunAction("exit 3"))
-        await bench.step(f"{__name__}:removed", retry=Retry(2))
+        removed = bench.assign(PythonAction(f"{__name__}:removed", role="call"), retry=Retry(2))
+        await bench.start(replace(removed, app=AppRelease("shop", "r1"))).wait()
     records = failures(caplog)
     assert [record.levelname for record in records] == ["WARNING", "ERROR", "ERROR", "ERROR", "ERROR"]
     assert records[1].getMessage() == "The step step failed in run r1: ValueError: declined"
