@@ -19,6 +19,7 @@ FINDINGS = {
     "abandoned_handler": "restarted without answering the request `price`",
     "fresh_key": "2 items instead of 1 in world.payments.charges",
     "invoice_conflict": "`record` cannot recover",
+    "merged_settings": "end as neither order of them does",
     "offset_backfill": "`fill_domains` is not safe to retry",
     "popped_job": "`drain` is not safe to retry",
     "quota_expiry": "`count_call` is not safe to retry",
@@ -30,7 +31,6 @@ TIPS = {
     "early_rollback": "`create` took effect after `remove_all`",
     "interleaved_handlers": "depends on how steps interleave",
     "late_compensation": "`cancel_bookings` ran but missed this effect",
-    "merged_settings": "depends on how tasks interleave",
 }
 
 

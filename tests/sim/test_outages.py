@@ -1,6 +1,7 @@
 """Outages that outlast the retries, and what a report says about keys and values that it could not judge."""
 
 import shutil
+import subprocess
 from pathlib import Path
 from textwrap import dedent, indent
 
@@ -11,6 +12,7 @@ from graft.sim.flow.coverage import varying_notes
 from graft.sim.flow.exploration import named_trial
 from graft.sim.flow.task_faults import LONGEST_OUTAGE
 from tests.sim.real_flows import real_flow, simulator_of, small_working_directory  # noqa: F401 - a fixture
+from tests.support.forking import graft_command
 from tests.support.matrices import release_except
 
 pytestmark = pytest.mark.filterwarnings("ignore::ResourceWarning")  # The tasks do not close failed responses.
@@ -139,3 +141,10 @@ def test_a_value_that_was_not_compared_is_listed(text, is_listed):
     result = simulator.replay(named_trial(simulator, ["load:lost_reply"]))
     notes = "".join(varying_notes(simulator.scenario.simulation, [result.coverage]))
     assert ("vault ('key <varies>')" in notes and "`snapshot`" in notes) == is_listed
+
+
+def test_a_file_with_only_the_tasks_of_an_app_names_the_app():
+    Path("jobs.py").write_text("import graft\napp = graft.App('jobs')\n@app.task\ndef ping() -> None: ...")
+    result = subprocess.run([*graft_command(), "sim", "jobs.py"], capture_output=True, text=True)
+    assert result.returncode == 2
+    assert "`jobs:app`" in result.stderr
