@@ -55,6 +55,7 @@ class MemberStream(Protocol):
     """A stream to a member: see `graft.apps.session`."""
 
     confirmed_at: float
+    is_withdrawn: bool
     registered: trio.Event
     released: trio.Event
 

@@ -52,7 +52,7 @@ class Overlap:
         self._world = world
         self._capture = capture
         self._now = now
-        self._running = set[TaskCall]()
+        self._running = 0
         self._results: dict[str, str] = {}
         self._is_over = False
         self._changed = trio.lowlevel.ParkingLot()
@@ -70,7 +70,7 @@ class Overlap:
             while not (self._is_over or self._may_start(call)):
                 await self._changed.park()
         self._is_over |= scope.cancelled_caught
-        self._running.add(call)
+        self._running += 1
 
     def _may_start(self, call: TaskCall) -> bool:
         have_met = len(self.calls) == 2
@@ -115,7 +115,7 @@ class Overlap:
 
     def finish(self, call: TaskCall) -> None:
         """Note that a call has ended, in any way."""
-        self._running.discard(call)
+        self._running -= 1
         self._wake()
         if call is self.calls.get(call.path):
             self.seconds[call.path] = self._now() - call.started_at
