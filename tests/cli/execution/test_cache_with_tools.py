@@ -302,6 +302,19 @@ def test_the_counters_of_another_jvm_cost_no_miss(chain, tmp_path_factory):
     assert run() == {"java"}
 
 
+def test_the_state_of_ninja_does_not_put_the_build_directory_in_the_key(chain, write):
+    write("build/.ninja_log", "")
+    write("main.c", "1")
+    write("ninja", '#!/bin/sh\ncat "$1/.ninja_log"; echo >> "$1/.ninja_log"; cat main.c > "$1/app"')
+    Path("ninja").chmod(0o755)
+    run = chain(build="./ninja build", named=["build"])
+    run()
+    write("build/test.log", "passed")
+    assert run() == {"build"}
+    write("main.c", "2")
+    assert run() == set()
+
+
 def test_a_named_directory_counts_only_as_far_as_it_is_used(chain, write):
     write("docs/index", "old")
     write("tool", 'mkdir -p "$2"; date +%N | cat - "$1/index" > "$2/index"')
