@@ -1,8 +1,7 @@
 """Steps that only `needs` orders, and that affect each other in ways which a trace of the project may not show.
 
 Each step passes its value on through one *channel*, and its value spells out those that it has taken from its
-ancestors, however distant. An edit changes either a step's value or only its key. No edit is reverted, since the cache
-does not promise to notice what another version has left in an ignored directory.
+ancestors, however distant. An edit changes either a step's value or only its key. The last runs revert edits.
 """
 
 from __future__ import annotations
@@ -23,7 +22,8 @@ from tests.reuse.oracle import Violation
 from tests.support.forking import SCRIPT, start_forked
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS
 
-RUNS = 8
+RUNS = 10
+REVERTS = 2
 FILES = {
     "project": "out{n}",
     "outside": "../outside/out{n}",
@@ -161,6 +161,7 @@ def check_channel_seed(seed: int, root: Path) -> int:
     (project / "steps.py").write_text(functions)
 
     history = []
+    earlier: list[tuple[Step, int, int]] = []
     edited = steps
     with _serve(project) as port:
         for run in range(RUNS):
@@ -168,9 +169,17 @@ def check_channel_seed(seed: int, root: Path) -> int:
             # A step that has just rerun may have found nothing to do, so what it reads is often edited next.
             sources = edited[-1].reads if rng.random() < 0.6 else []
             edited = [rng.choice(sources or steps)] if run else steps
+            is_revert = run >= RUNS - REVERTS
+            if is_revert:
+                step, version, comment = earlier.pop()
+                step.version = version
+                step.comment = comment
+                edited = [step]
             for step in edited:
-                step.comment += 1
-                step.version += rng.random() < 0.7
+                if not is_revert:
+                    earlier.append((step, step.version, step.comment))
+                    step.comment += 1
+                    step.version += rng.random() < 0.7
                 (project / f"in{step.number}").write_text(f"v{step.version}\n{step.comment}\n")
                 history.append(f"before run {run + 1}, in{step.number} becomes v{step.version} {step.comment}")
             try:
