@@ -74,6 +74,7 @@ class FunctionObservation(Observation):
             parts |= self._software_entries()
         files = {entry.path for entry in self.record.entries if entry.kind == "file" and entry.state}
         names, _ = self._search_sources(files.union(map(str, self._key.modules)))
+        self._has_installed = self._observer.has_installed
         is_connected = any("connect" in kinds for kinds in accesses.values())
         return self._complete(parts, names, is_connected=is_connected, is_native=self._observer.is_native)
 

@@ -110,7 +110,7 @@ class RecordCheck:
         self._changed = ""  # the dependency that invalidated the cached result
         self.cause = ""  # describes that, if the member cannot tell it from the two records
         self.changed_outputs: list[str] = []  # the files that the cached step wrote, if nothing else has changed
-        # If the step may use a server, this note has the key of its last execution, or nothing if that has failed.
+        # If the step has an unseen effect, this note has the key of its last execution, or nothing if that has failed.
         directory = "" if assignment.workspace.bundle else str(assignment.base)
         self.notes = LocalStore(assignment.workspace)
         self.last_sent = ("last sent", directory, writer_of(assignment), key.digest_values())
@@ -135,7 +135,7 @@ class RecordCheck:
     def are_inputs_current(self, parts: KeyParts, cached: CacheHit) -> bool:
         """Return whether the result for a key is still valid, apart from its `changed_outputs`."""
         if cached.is_superseded or self.notes.read(self.last_sent, bytes) not in (None, digest_of(parts)):
-            self.cause = "it may use a server, and had since run with other code, files or variables, or had failed"
+            self.cause = "it may use a server or install files, and had since failed or run with other code or inputs"
             return False
         entries = dict(cached.dependencies)
         if VARIABLES not in entries:  # Another member has taken over its job.

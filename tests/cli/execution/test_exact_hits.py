@@ -120,6 +120,7 @@ def render():
     [
         'echo "$DB_PASSWORD" > app.conf',
         'echo "$DB_PASSWORD"',
+        "printenv DB_PASSWORD",
         "python = 'renders:render', cache = '1d'",
         pytest.param('echo "$DB_PASSWORD" >> app.conf', marks=traced),
         pytest.param('echo "$DB_PASSWORD" > ~/.netrc', marks=traced),
@@ -196,6 +197,50 @@ def test_a_step_follows_an_effect_that_its_files_do_not_show(run, channel):
     edit("source", "2")
     assert "c" in run()
     assert run.out != before
+
+
+CONSUMERS = {
+    "removes": ("mkdir -p in; grep -q 1 source && echo > in/x || true", "find in -type f -print -delete"),
+    "rewrites": ("mkdir -p in; cat source > in/x", "find in -type f -exec sh increment.sh {} +"),
+}
+
+
+@traced
+@pytest.mark.parametrize("use", CONSUMERS)
+def test_a_step_that_consumes_a_file_follows_the_step_that_makes_it(run, use):
+    """After the edit, the first step leaves the file as the second has left it, but not as it had found it."""
+    edit("increment.sh", 'n=$(cat "$1"); echo $((n + 1)) | tee "$1"')
+    chain(*CONSUMERS[use], head="outputs.b = '${ b.out }'")
+    edit("source", "1\n")
+    run()
+    edit("source", "2\n")
+    run()
+    assert json.loads(run.out) == {"b": {"removes": "", "rewrites": "3"}[use]}
+
+
+INSTALLS = """
+from pathlib import Path
+def install():
+    Path("~/.state/x").expanduser().write_text(Path("source").read_text())
+"""
+
+
+@pytest.mark.parametrize(
+    ("step", "steps"),
+    [
+        pytest.param('cat source > "$(echo ~/.sta)te/x"', {"a"}, marks=traced),
+        pytest.param('mkdir -p ~/.cache; cat source > "$(echo ~/.cac)he/x"', set(), marks=traced),
+        ("python = 'installs:install', cache = { ttl = '1d', key = ['inputs', 'code', 'file:source'] }", {"a"}),
+    ],
+)
+def test_a_revert_repeats_an_installation_in_an_ignored_directory(run, step, steps):
+    edit("installs.py", INSTALLS)
+    chain(step)
+    for version in "12":
+        edit("source", version)
+        run()
+    edit("source", "1")
+    assert [run(), run()] == [steps, set()]
 
 
 @traced
