@@ -139,7 +139,7 @@ def test_a_run_that_cannot_replay_continues_from_before_the_faulty_release(shop,
         if not is_parked:
             run.signal("shipped", "by air")
         assert result_of(run) == "by air"
-        assert run.id not in shop.command("runs", "--ran-on", bad.release)[1]
+        assert run.id in shop.command("runs", "--ran-on", bad.release)[1]
     assert calls == {"charge": 1, "screen": 1}
 
 
@@ -298,6 +298,37 @@ def test_a_waiting_run_that_can_replay_is_left_alone_and_names_its_releases(shop
         with short_path(shared_data) as path:
             assert trio.run(use_client) == [run.id]
     assert calls == {"charge": 1, "screen": 1}
+
+
+def test_a_retried_run_is_still_found_by_its_first_release(shop):
+    def steps():
+        check(-1)
+
+    bad, flow = shop.release(steps)
+    with bad:
+        run = graft.start(flow)
+        with pytest.raises(graft.RunFailed):
+            result_of(run)
+    with shop.release(steps)[0]:
+        assert shop.command("retry", run.id)[0] == 1
+        assert run.id in shop.command("runs", "--ran-on", bad.release)[1]
+        assert f"has no step on release {bad.release}" in shop.redo(bad, "--yes")[1]
+
+
+def test_a_restarted_run_is_still_found_by_its_first_release(shop):
+    async def steps(is_last: bool = False):
+        if not is_last:
+            await pause("paid")
+            graft.restart(is_last=True)
+
+    bad, flow = shop.release(steps)
+    with bad:
+        run = graft.start(flow)
+        wait_at(run, "paid")
+    with shop.release(steps)[0]:
+        run.signal("paid")
+        result_of(run)
+        assert run.id in shop.command("runs", "--ran-on", bad.release)[1]
 
 
 def priced(*, cleans_up=False):

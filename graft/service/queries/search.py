@@ -107,15 +107,20 @@ def run_details(view: StateView, run: Run) -> RunDetails:
 
 
 def run_releases(view: StateView, run: Run) -> list[str]:
+    """Return the releases of an app that have called or executed the steps of a run, including discarded ones."""
+    return sorted({*run.releases, *step_releases(view, run)})
+
+
+def step_releases(view: StateView, run: Run) -> set[str]:
     """Return the releases of an app that have called or executed the current steps of a run."""
     if split_app_base(run.base) is None:
-        return []
+        return set()
     releases = {step.release for step in view.steps_of(run.no)}
     for scope in view.scopes_of(run.no):
         if scope.history is not None:
             journal = view.read_journal(scope)
             releases.update(journal.calls[ordinal].call.release for ordinal in journal.order())
-    return sorted(releases - {""})
+    return releases - {""}
 
 
 def run_causes(view: StateView, run: Run) -> str:

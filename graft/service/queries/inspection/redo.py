@@ -23,7 +23,7 @@ from graft.plan.apps import release_of
 from graft.plan.calls import is_function
 from graft.service.queries.inspection.retries import copy_run, current_steps, lineage, paths_of
 from graft.service.queries.inspection.states import RunState
-from graft.service.queries.search import run_releases
+from graft.service.queries.search import step_releases
 from graft.statuses import REOPENED
 
 RESTORE_CALLS: Final = "retry it without --redo if it has failed, restore its calls in a new release, or cancel it"
@@ -35,8 +35,9 @@ def redo_effect(state: RunState, release: str, repeat: Collection[str]) -> Retry
     paths = state.values.paths
     own = release_of(run.name, run.base)
     app = None if own is None else state.view.app(own.app)
-    if app is None or release not in run_releases(state.view, run):
-        raise RunConflict(f"run {run.id} has no step on release {release}")
+    if app is None or release not in step_releases(state.view, run):
+        hint = "a retry or a restart has replaced those that it had" if release in run.releases else None
+        raise RunConflict(f"run {run.id} has no step on release {release}", hint=hint)
     if app.current == release:
         raise RunConflict(f"release {release} is still the current one", hint="roll back, or ship a fix, first")
 
