@@ -97,6 +97,12 @@ class StepDataflow(msgspec.Struct, frozen=True, array_like=True):
         """The strictness of the expressions for the step's inputs, and of the flows that it compiles."""
         return _LEVELS[self.strictness] | GUARD_STRICTNESS if self.has_guard_rules else _LEVELS[self.strictness]
 
+    @property
+    def is_passed_whole(self) -> bool:
+        """True if Python steps receive the result as a whole, and the plan selects no part of it."""
+        paths = {handoff.path for handoff in self.handoffs}
+        return paths == {()} and not (self.mapped or any(self.read_paths))
+
     def with_refusals(self, refusals: Strictness) -> StepDataflow:
         level = "strict" if Strictness.NULL in refusals else "allows_null" if refusals else "lenient"
         return replace(self, strictness=level, has_guard_rules=GUARD_STRICTNESS in refusals)

@@ -8,7 +8,7 @@ that it lacks only if that holds its default. Only the writer knows the default,
 An exact record             Its tag lists the fields under `DEFAULTS`.
 The arguments of a call     Their digest identifies the call, so the marks move to the argument `DEFAULTS_ARGUMENT`.
 A param or message in JSON  A type hint around it lists the *other* fields under `CHANGED`, as `module:Class.field`.
-A DAG's result in JSON      Each record in it has such a hint.
+A DAG's result in JSON      It has such a hint if it is only passed whole. Otherwise each record in it has one.
 A call that sends one       `PATHS_ARGUMENT` has the paths of the fields, and `CHANGED_ARGUMENT` the receiver's list.
 The summary of a param      A tab precedes each such key. The leader compares starts without reading a blob.
 ==========================  ============================================================================================

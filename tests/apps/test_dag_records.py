@@ -1,5 +1,7 @@
 """The records that the tasks of a `def` flow pass to each other, when a release changes their class."""
 
+import json
+import secrets
 import sys
 from dataclasses import field, make_dataclass
 from typing import Any
@@ -10,11 +12,15 @@ import trio
 
 import graft
 from graft.apps.replay_check import check_app_runs
+from graft.cli import main as run_command
 from graft.cli.read_session import stored_runs
+from graft.plan.tags import TAG
+from graft.use_cases.operations.runs import find_run
+from graft.use_cases.simulation.recordings import read_recording
 from tests.apps.harness import release_directory
 from tests.support.waiting import DEFAULT_TIMEOUT_SECONDS, until_sync
 
-PLACES = ("whole", "field", "item", "sub_flow", "model")
+PLACES = ("whole", "field", "item", "all_items", "first_item", "sub_flow", "model")
 Quote = Model = Order = None
 
 
@@ -53,6 +59,14 @@ def make_app(data, release, charged, discount_name):
     def charge_model(ctx: graft.Context, quote: Model) -> None:
         charged[ctx.run_id] = quote.cents - getattr(quote, discount_name)
 
+    @graft.task
+    def charge_all(ctx: graft.Context, quotes: list[Quote]) -> None:
+        charged[ctx.run_id] = sum(quote.cents - getattr(quote, discount_name) for quote in quotes)
+
+    @graft.task
+    def many_quotes() -> list[Quote]:
+        return [Quote(100, 30)] * 100
+
     def confirmed(step):
         return graft.signal("confirmed").after(step)
 
@@ -74,6 +88,20 @@ def make_app(data, release, charged, discount_name):
     def item(discount: int):
         prices = quotes(discount)
         charge.map(prices).after(confirmed(prices))
+
+    @app.flow
+    def all_items(discount: int):
+        prices = quotes(discount)
+        charge_all(prices).after(confirmed(prices))
+
+    @app.flow
+    def first_item(discount: int):
+        prices = quotes(discount)
+        charge(prices[0]).after(confirmed(prices))
+
+    @app.flow
+    def many():
+        charge_all(many_quotes())
 
     @app.flow
     def sub_flow(discount: int):
@@ -138,3 +166,31 @@ def test_a_renamed_field_parks_the_runs_that_have_set_it(tmp_path):
         assert [charged[run.id] for run in affected] == [70] * len(PLACES)
     finally:
         release_directory(data)
+
+
+@pytest.fixture
+def many_records(shared_data):
+    """A finished run in which one task has passed a list of 100 records to another."""
+    with make_app(shared_data, f"r{secrets.token_hex(4)}", {}, "discount") as app:
+        run = graft.start(app.flows["many"])
+        run.result(timeout=DEFAULT_TIMEOUT_SECONDS)
+    return run
+
+
+@pytest.mark.slow
+def test_a_list_that_is_passed_whole_has_one_mark(many_records, shared_data):
+    async def main():
+        with stored_runs(str(shared_data), DEFAULT_TIMEOUT_SECONDS) as reader:
+            return await read_recording(reader, await find_run(reader, many_records.id))
+
+    assert trio.run(main).results["many_quotes"].count(TAG.encode()) == 1
+
+
+@pytest.mark.slow
+def test_a_replay_shows_records_without_their_marks(many_records, shared_data, capsys):
+    command = ["replay", many_records.id, "--data", str(shared_data)]
+    assert run_command(command) == 0
+    assert '[{"cents": 100, "discount": 30' in capsys.readouterr().out
+    assert run_command([*command, "--json"]) == 0
+    results = [json.loads(line).get("result") for line in capsys.readouterr().out.splitlines()]
+    assert [{"cents": 100, "discount": 30}] * 100 in results

@@ -13,6 +13,7 @@ from graft.api.runs import EventView, RunView
 from graft.cli.render import styles
 from graft.cli.render.styles import Span
 from graft.engine.driver.state.reason_formatting import display_reason
+from graft.plan.tags import displayed
 from graft.plan.undo_blocks import undone_path
 from graft.service.maintenance.log_replay import LogReplay
 from graft.sim.flow.replay import ReplayedRun
@@ -46,7 +47,7 @@ def _line(event: EventView, replay: ReplayedRun, column: int, *, unicode: bool) 
     mark = (styles.symbol(event.what, unicode=unicode), styles.style(event.what))
     head: list[Span] = [(f"{since:>10}  ", "dim"), mark, (f" {event.path.ljust(column)}  ", "")]
     if event.what == "succeeded":
-        result = replay.results.get(event.path)
+        result = displayed(replay.results.get(event.path))
         return head if result is None else [*head, (formatting.format_value(result), "dim")]
     reason = f": {display_reason(event.reason)}" if event.reason else ""
     return [*head, (f"{formatting.status_label(event.what)}{reason}", styles.style(event.what))]
@@ -110,7 +111,7 @@ def replay_records(compared: Comparison) -> Iterator[dict[str, Any]]:
     }
     yield run_record(replay.view)
     for record in step_records(replay.view):
-        yield record | {"result": replay.results.get(record["path"])}
+        yield record | {"result": displayed(replay.results.get(record["path"]))}
 
 
 def _log_record(log: LogReplay) -> dict[str, Any]:

@@ -41,10 +41,11 @@ if TYPE_CHECKING:
 
 MIN_PATTERN_BYTES: Final = 8  # shorter encodings of a secret occur by chance in binary data
 MAX_PATHS: Final = 5  # in a warning
+RESULT: Final = "the result"
 
 
 async def encode_typed(
-    attempt: RunningAttempt, value: Any, subject: str = "the result", losses: Iterable[tuple[str, Loss]] = ()
+    attempt: RunningAttempt, value: Any, subject: str = RESULT, losses: Iterable[tuple[str, Loss]] = ()
 ) -> Any:
     """Return a `StoredValue`, or `value` itself if it is JSON. Raises StepFailure.
 
@@ -81,7 +82,10 @@ def _with_hints(
     """Add type hints to the JSON form of `value`, and report what a receiver loses all the same."""
     losses = list(losses)
     classes = {type(loss.value) for _, loss in losses if not (loss.is_untyped or is_lossy(loss.value))}
-    hinter = Hinter(classes, marks_changes=attempt.assignment.app is not None)
+    assignment = attempt.assignment
+    # The dataflow describes neither a state update, nor what another flow does with a cached result.
+    is_whole = subject == RESULT and assignment.node.cache is None and assignment.dataflow.is_passed_whole
+    hinter = Hinter(classes, marks_changes=assignment.app is not None and not is_whole)
     stored = hinter.add(form, value)
     warnings = []
     for receiver, loss in losses:
@@ -102,8 +106,8 @@ def _with_hints(
         others = list(dict.fromkeys(f"`{path}`" for path, _ in warnings if path and path != first))
         more = ", …" * (len(others) > MAX_PATHS)
         warn_once(attempt, f"{text} (likewise {', '.join(others[:MAX_PATHS])}{more})" if others else text)
-    is_app_param = attempt.assignment.app is not None and is_validator(attempt.assignment.node.name)
-    if is_app_param and (changed := changed_fields(value)):
+    has_one_mark = assignment.app is not None and (is_whole or is_validator(assignment.node.name))
+    if has_one_mark and (changed := changed_fields(value)):
         return with_changed_fields(stored, changed)
     return stored
 
