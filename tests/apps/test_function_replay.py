@@ -209,3 +209,11 @@ def test_a_deployed_flow_is_replayed_from_a_server_which_audits_it(project):
     assert (code, "parcels = 0" in out) == (0, True), out + err
     entries = [json.loads(line) for line in project.graft("audit", "export", *server)[1].splitlines()]
     assert {entry["target"] for entry in entries if entry.get("method") == "Workflows/ReadTrial"} == {"bug"}
+
+
+@pytest.mark.release
+def test_the_replay_of_a_background_task_warns_that_it_tests_no_code(project):
+    project.write("shop.py", "import graft\napp = graft.App('shop')\n@app.task\ndef mail() -> None:\n    1 / 0\n")
+    project.worker("shop:app")
+    assert project.graft("run", "mail", "--id", "mail-1")[0] == 1
+    assert "tests no code" in project.graft("replay", "mail-1", "--app", "shop:app")[2]

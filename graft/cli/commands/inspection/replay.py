@@ -25,7 +25,7 @@ from graft.cli.render.replays import (
 )
 from graft.cli.render.run_details import run_lines
 from graft.cli.render.styles import paint_line, print_lines
-from graft.cli.render.terminal import Paint, out, out_json, supports_unicode
+from graft.cli.render.terminal import Paint, out, out_json, supports_unicode, warn
 from graft.errors import UsageError
 from graft.formatting import timestamp
 from graft.service.maintenance.log_replay import LogReplay, replay_log
@@ -110,6 +110,8 @@ def command(
     if pdb or step or flow:
         raise UsageError(f"run {recording.view.run_id} has no async flow, so --flow, --step and --pdb do not apply")
     view = recording.view
+    if app is not None:
+        warn(f"run {view.run_id} has no async flow, so this replays its recorded outcomes and tests no code")
     changes = [parse_edit(text, view) for text in edits]
     name = until if before is None else before
     stop = None if name is None else Breakpoint(resolve_step_name(view, name), is_before=before is not None)
