@@ -52,7 +52,7 @@ STATES = {
     "predictions": (10, "da50b30cbb3a89d7"),
     "queue_pauses": (37, "61bc6dbb320e9f50"),
     "quorum": (11, "c87f9387b26aefd9"),
-    "ramps": (39, "45d031df28e93552"),
+    "ramps": (39, "f97ae8cb8fb05d22"),
     "reclaims": (13, "45df8047518a7645"),
     "releases": (20, "63c27429e80221bd"),
     "schedules": (16, "6ac1c97b143c8763"),
