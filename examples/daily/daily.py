@@ -51,6 +51,7 @@ async def orders(day: date) -> int:
 @app.flow(schedules=[AT_SIX])
 async def clicks(day: date) -> int:
     """Wait for the day's export, which another team delivers."""
+    count = 0
     with graft.fail_after("20h"):
         while not (count := await count_rows("clicks", day)):
             await graft.sleep("30m")
