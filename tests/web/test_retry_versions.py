@@ -3,7 +3,6 @@
 import re
 
 import pytest
-import trio
 
 from graft.api.deployed_flows import package_flow
 from graft.api.inspection import RetryQuery
@@ -15,7 +14,7 @@ from graft.use_cases.explanations.file_diffs import MAX_COMPARED_LINES, MAX_DIFF
 from graft.use_cases.flows.loading import compile_flow
 from graft.use_cases.repairs.upgrade_preview import upgrade_effects
 from graft.web.backend import Caller
-from graft.web.backends.directory import _submit
+from graft.web.backends.directory import _check_token
 from tests.support.web_api import as_user
 
 ASYNC_FLOW = """
@@ -261,7 +260,7 @@ async def test_an_upgrade_cannot_remove_an_approval_of_another_user(api):
     # `graft ui` submits in its owner's name, which must not extend to the holder of a token.
     content, owner = (await api.service.deployment("f")).content, api.service.for_caller("ann", frozenset({"operator"}))
     with pytest.raises(Denied, match="token:ci may not answer ask"):
-        await _submit(owner, Caller("token:ci", frozenset({"author"})), trio.Lock(), Upgrade("r", content.plan))
+        await _check_token(owner, Caller("token:ci", frozenset({"author"})), Upgrade("r", content.plan))
 
 
 async def test_a_run_from_a_file_has_no_version(api):
