@@ -30,6 +30,9 @@ os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 os.environ["GRAFT_IMPORT_SECONDS"] = "120"
 # Each step would otherwise flush the files of all concurrent tests. See tests/dispatch/test_step_sync.py.
 os.environ["GRAFT_STORAGE__SYNC_STEPS"] = "false"
+# An exported shell function could list a directory, so the cache would trust no command's patterns.
+for variable in [name for name in os.environ if name.startswith(("BASH_ENV", "BASH_FUNC_"))]:
+    del os.environ[variable]
 # A shell makes its background jobs ignore SIGINT, and the processes that tests interrupt would inherit that.
 if signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)

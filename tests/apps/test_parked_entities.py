@@ -35,7 +35,7 @@ def test_an_entity_survives_a_poison_message_and_a_bug(new_release, shared_data,
     stock = stock_in(faulty, {"one": 1})
     with faulty:
         assert graft.request_with_start(stock, "reserve", "one", alias="parked-mug", timeout=60) == 2
-        run = graft.get_run(alias="parked-mug")
+        run = graft.get_run(alias="parked-mug", flow=stock)
         park("poison", "reserve-2")
         assert f"Run {run.id} is parked by an exception: KeyError" in caplog.text
         assert "parked by an exception: KeyError" in command("show", run.id)
