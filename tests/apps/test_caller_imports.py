@@ -139,6 +139,7 @@ def test_declaring_an_app_defers_the_compiler_and_the_records(tmp_path):
 
 
 @needs_lazy_imports
+@pytest.mark.release
 def test_cached_task_sees_its_inputs_when_all_imports_are_lazy(tmp_path):
     flow = """
         import graft, helper

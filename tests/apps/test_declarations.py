@@ -120,6 +120,7 @@ def test_play_needs_no_app(project, import_app):
 
 
 @pytest.mark.parametrize("command", [("check",), ("graph",), ("sim", "--seeds", "2")], ids=lambda words: words[0])
+@pytest.mark.release
 def test_the_commands_for_authors_need_no_app(project, command):
     project.write("shop.py", SHOP)
     code, _, err = project.graft(command[0], "shop.py:order", *command[1:])

@@ -321,6 +321,7 @@ def test_a_lookup_does_not_wait_for_a_relay_that_it_locks_out(site):
         ({"DATABASES": {"default": {}, "orders": PLAIN}}, "PostgreSQL or SQLite"),
     ],
 )
+@pytest.mark.release
 def test_without_the_default_outbox_commands_stop_and_requests_do_not(site, settings, remedy):
     for command in ("check", "worker"):
         code, _, err = site.graft(command, "jobs:app", **variables(**settings))
@@ -343,6 +344,7 @@ def test_without_the_default_outbox_commands_stop_and_requests_do_not(site, sett
         {"DATABASES": {"default": EXCLUSIVE | {"NAME": "unreachable/site.db"}}},
     ],
 )
+@pytest.mark.release
 def test_a_check_needs_no_outbox_that_is_declined_useless_or_unreachable(site, settings):
     code, _, err = site.graft("check", "jobs:app", **variables(**settings))
     assert code == 0, err
@@ -427,6 +429,7 @@ def test_when_played(site):
         ({"DATABASES": {"default": PLAIN}, "ROOT_URLCONF": "urls", "OUTBOX": False}, None),
     ],
 )
+@pytest.mark.release
 def test_a_system_check_names_the_setting_for_sqlite(site, settings, alias):
     site.write("urls.py", "import jobs\nurlpatterns = []")
     report = site.python(SET_UP + "    call_command('check')", **variables(**settings)).stderr

@@ -114,6 +114,7 @@ def test_commands_find_what_the_urlconf_declares_and_start_no_worker(site, comma
 
 
 @pytest.mark.parametrize("settings", [{"GRAFT_IMPORT_URLCONF": False}, {"ROOT_URLCONF": None}])
+@pytest.mark.release
 def test_a_project_can_opt_out_or_have_no_urlconf(site, settings):
     code, out, err = site.graft("check", "jobs:app", **variables(**settings))
     assert (code, err) == (0, "")
@@ -127,6 +128,7 @@ def test_the_opt_out_must_be_a_bool(site):
 
 
 @pytest.mark.parametrize("command", ["worker", "check", "sim"])
+@pytest.mark.release
 def test_a_broken_urlconf_is_one_warning(site, command):
     site.write("urls.py", "import missing_package")
     if command == "worker":

@@ -235,6 +235,7 @@ elif os.environ.get("FORM") != "dropped":
 
 
 @pytest.mark.slow
+@pytest.mark.release
 def test_the_command_line_lists_backfills_and_checks_them(tmp_path):
     with closing(Project(tmp_path)) as project:
         project.write("main.py", SITE)

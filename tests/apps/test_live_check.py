@@ -269,6 +269,7 @@ async def order(item: str) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.release
 def test_the_command_reports_problems_and_old_branches(project):
     project.write("shop.py", SHOP.format(patch="first", argument="item"))
     code, out, err = project.graft("check", "shop:app", "--live")

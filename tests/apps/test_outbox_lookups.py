@@ -84,6 +84,7 @@ def test_an_alias_names_the_start_in_the_outbox_and_never_the_previous_run(datab
         assert graft.signal_with_start(order, "paid", 2, alias="latest").result() == "tea 2"
 
 
+@pytest.mark.release
 def test_only_an_alias_in_the_outbox_is_waited_for(database, without_worker):
     previous = order.using(alias="a_1").enqueue()
     enqueue(database, alias="a-1")

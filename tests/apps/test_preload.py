@@ -132,6 +132,7 @@ def test_children_share_the_import_but_not_its_state(site):
     until_sync(lambda: not site.processes())
 
 
+@pytest.mark.release
 def test_opentelemetry_exports_each_span_once(site):
     pytest.importorskip("opentelemetry.sdk")
     site.write("jobs.py", JOBS + TRACED)

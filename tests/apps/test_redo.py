@@ -391,6 +391,7 @@ def test_a_redo_past_a_cleanup_must_be_forced(shop):
         (["--flow", "order", "--ran-on", " "], "--ran-on is empty"),
     ],
 )
+@pytest.mark.release
 def test_incomplete_options_are_refused(shop, words, message):
     code, text = shop.command("retry", *words)
     assert (code, message in text) == (2, True), text

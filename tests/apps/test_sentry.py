@@ -78,6 +78,7 @@ def events_of(function, directory):
     return json.loads(subprocess.check_output(forked(command), cwd=directory))
 
 
+@pytest.mark.release
 def test_an_error_has_the_user_of_its_own_task_with_or_without_the_logging_integration(tmp_path):
     events = events_of("in_app", tmp_path)
     assert [event[:2] for event in events] == [[{"id": "bob"}, ["bob"]], [None, []]] * 2

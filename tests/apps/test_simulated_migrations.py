@@ -92,6 +92,7 @@ def sweep(tmp_path, server_programs):  # noqa: F811
 
 
 @pytest.mark.parametrize("database", release_except(DATABASES, in_ci=(0, 1)))
+@pytest.mark.release
 def test_the_tasks_of_an_app_share_one_migration_but_not_their_rows(sweep, database):
     access, settings = DATABASES[database]
     assert sweep(access + MIGRATE + tasks(2), settings).count("migrating") == 1

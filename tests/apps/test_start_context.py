@@ -87,6 +87,7 @@ def test_retries_and_started_runs_continue_the_trace_and_no_other_run_does():
     assert unrelated.parent is None
 
 
+@pytest.mark.release
 async def test_a_run_keeps_its_context_on_disk_and_through_a_restart(tmp_path):
     async with open_standalone(tmp_path) as member, open_workers(app, tmp_path) as workers:
         await (await workers.start(member.connect())).leave(1)

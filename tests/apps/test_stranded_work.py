@@ -109,6 +109,7 @@ def test_tasks_that_wait_in_every_slot_are_reported_until_one_is_free(shared_dat
         until_sync(lambda: not inbox(shared_data, "blocked_slots"))
 
 
+@pytest.mark.release
 def test_a_wait_in_a_child_process_is_reported_and_another_worker_ends_it(project):
     project.write("jobs.py", WAITING_TASKS)
     worker = project.worker("jobs:app", "--processes", "1")

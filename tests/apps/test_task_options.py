@@ -94,6 +94,7 @@ def export() -> None: ...
         pytest.param("graft", "when=True", "cannot have `when`", marks=pytest.mark.release),
     ],
 )
+@pytest.mark.release
 def test_check_reports_the_options_with_which_no_flow_could_call_a_task(project, owner, options, message):
     project.write("flows.py", FLOWS.format(owner=owner, options=options))
     project.write("shared.py", SHARED)

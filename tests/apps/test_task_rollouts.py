@@ -69,6 +69,7 @@ def variables(release=""):
 
 
 @pytest.mark.parametrize(("interface", "is_named", "options"), release_except(CASES, in_ci=[0]))
+@pytest.mark.release
 def test_the_jobs_of_a_newer_release_wait_for_it(site, interface, is_named, options):
     if interface == "django.tasks" and not find_spec(interface):
         pytest.skip("needs Django 6")

@@ -70,6 +70,7 @@ async def test_the_client_lists_and_cancels_the_runs_of_a_tenant(tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.release
 def test_commands_show_select_and_cancel_by_tenant(project):
     project.python("""
         import graft

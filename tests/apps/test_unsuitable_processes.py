@@ -72,6 +72,7 @@ with app.testing():
 
 
 @pytest.mark.slow
+@pytest.mark.release
 def test_entering_warns_about_a_django_pool_that_steps_can_exhaust(tmp_path):
     (tmp_path / "pools.py").write_text(POOLS)
     process = subprocess.run([sys.executable, "pools.py"], cwd=tmp_path, capture_output=True, text=True, check=True)

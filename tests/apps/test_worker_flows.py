@@ -244,6 +244,7 @@ def test_a_cache_with_an_explicit_key_reuses_results():
 
 @pytest.mark.slow
 @pytest.mark.unforked
+@pytest.mark.release
 def test_the_process_is_left_as_it_was(project):
     finished = project.python(Path(__file__).with_name("untouched_process.py").read_text())
     # These observe the effects of a flow's function.

@@ -53,6 +53,7 @@ def test_apps_survive_the_faults_of_workers_releases_and_members(seeds):
 @pytest.mark.parametrize(
     "bug", release_unless(APP_BUGS, lambda bug: bug.name in ("34", "35", "36")), ids=lambda bug: bug.name
 )
+@pytest.mark.release
 def test_a_planted_bug_is_found(bug):
     seeds, rule = find_bug(bug, 1_000_000, 1000)
     assert seeds

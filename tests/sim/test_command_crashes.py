@@ -129,6 +129,7 @@ def repository():
 
 
 @pytest.mark.parametrize("command", ["git tag v2", "echo 6 > input; git commit -qam b"])
+@pytest.mark.release
 def test_git_that_fails_because_it_has_succeeded_is_a_finding(repository, command):
     simulator = simulator_for(command)
     (finding,) = simulator.replay(named_trial(simulator, ["a:crash@end"])).findings
@@ -239,6 +240,7 @@ def test_the_fix_suits_what_was_observed(command, fault, fix):
 @pytest.mark.parametrize(
     ("name", "failing", "has_tip"), [("lock", "b", True), ("lock", "c", False), ("a.tmp", "b", False)]
 )
+@pytest.mark.release
 def test_a_file_that_only_a_failure_leaves_is_a_tip(name, failing, has_tip):
     later = f"[nodes.b]\nneeds = ['a']\nrun = 'true'\n[nodes.c]\nneeds = ['b']\nrun = 'rm -f {name}'"
     simulator = simulator_for(f"touch {name}", later)

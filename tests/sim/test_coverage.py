@@ -161,6 +161,7 @@ def findings_of(*arguments):
     "options",
     ["--seeds 8", "--seeds 8 --tier full", "--explore", pytest.param("--seeds 8 --jobs 2", marks=pytest.mark.slow)],
 )
+@pytest.mark.release
 def test_a_finding_behind_a_condition_replays(options):
     (finding,) = findings_of(str(RELEASES), "--faults", "lost_reply", *options.split())
     (replayed,) = findings_of(*shlex.split(finding["again"])[2:])

@@ -146,6 +146,7 @@ def test_lowering_a_limit_below_current_usage_is_no_violation() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.release
 def test_failure_is_shrunk() -> None:
     bug = next(bug for bug in BUGS if bug.name == "25")
     with planted(bug):

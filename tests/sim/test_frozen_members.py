@@ -29,6 +29,7 @@ SEEDS = 30
 
 
 @pytest.mark.parametrize("tier", ["core", pytest.param("full", marks=pytest.mark.slow)])
+@pytest.mark.release
 def test_a_frozen_step_continues_by_itself_and_has_one_effect(tmp_path, tier):
     (tmp_path / "flow.toml").write_text(TOML)
     sweep = simulate(tmp_path / "flow.toml", seeds=SEEDS, faults=["freeze"], tier=tier).play()

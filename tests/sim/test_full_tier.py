@@ -82,6 +82,7 @@ def hashes(seeds: int) -> list[str]:
 
 
 @sizes("seeds", 2, 4)
+@pytest.mark.release
 def test_seed_is_deterministic_across_processes(seeds: int) -> None:
     """Neither earlier runs nor set ordering may matter."""
     program = f"from tests.sim.test_full_tier import hashes; print(*hashes({seeds}))"

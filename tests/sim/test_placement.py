@@ -26,6 +26,7 @@ def test_workload_does_not_count_unplaceable_runs_as_fast():
     assert (result.unfinished, result.took) == (2, [])
 
 
+@pytest.mark.release
 def test_default_sweep_checks_placement_and_its_failures_replay(monkeypatch, capsys):
     monkeypatch.setattr(steps, "dominant_share", lambda *_: 7)
     assert main(["--seeds", "4:17", "--jobs", "1"]) == 1

@@ -372,6 +372,7 @@ def test_a_flow_passes_once_its_remedy_is_applied(name, faulty, fixed, tmp_path,
         ("echo a >> rows", "crash@end", True),
     ],
 )
+@pytest.mark.release
 def test_ignore_is_not_offered_for_damaged_data(command, fault, is_offered, tmp_path, monkeypatch):
     with simulating(shell(command), tmp_path / "project", monkeypatch) as simulator:
         (finding,) = simulator.replay(named_trial(simulator, [f"a:{fault}"])).findings

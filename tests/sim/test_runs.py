@@ -339,6 +339,7 @@ def test_passing_run_cannot_be_shrunk() -> None:
 
 @pytest.mark.slow
 @sizes("count", 4, 30)
+@pytest.mark.release
 def test_sweep_is_independent_of_process_count(count: int) -> None:
     one, two = sweep(range(count), 1), sweep(range(count), 2)
     assert (one.seeds, one.events, one.fired) == (two.seeds, two.events, two.fired)

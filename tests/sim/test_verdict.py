@@ -124,6 +124,7 @@ def test_the_verdict_of_a_sweep_that_reaches_no_task_is_a_failure(needs_server):
         "effects.EffectObserver.stamp",
     ],
 )
+@pytest.mark.release
 def test_an_error_in_the_simulator_is_not_blamed_on_the_task(needs_server, monkeypatch, broken):
     def fail(*arguments):
         raise TypeError("planted")
@@ -508,6 +509,7 @@ def test_final_invariants_are_a_gap_if_no_run_finishes(probability, is_gap):
     assert ("2 succeeded" in out) != is_gap
 
 
+@pytest.mark.release
 def test_a_real_sweep_of_only_http_steps_passes():
     Path("flow.toml").write_text("nodes.fetch.http = 'https://example.org/rates'")
     simulator = simulator_of("flow.toml")

@@ -42,6 +42,7 @@ def counter(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("is_member", [True, False])
+@pytest.mark.release
 async def test_only_the_steps_of_a_member_are_killed_first(tmp_path, is_member):
     (tmp_path / "steps.py").write_text(STEPS)
     own = own_score()

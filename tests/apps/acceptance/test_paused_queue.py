@@ -12,6 +12,7 @@ pytestmark = pytest.mark.slow
 RUNS = 20
 
 
+@pytest.mark.release
 async def test_a_paused_queue_survives_the_death_of_the_leader(tmp_path):
     with closing(BacklogProject(tmp_path / "app")) as project:
         async with open_fleet(tmp_path, plaintext=True) as fleet, fleet.client() as client:

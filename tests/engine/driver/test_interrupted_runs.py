@@ -28,6 +28,7 @@ crash_points = st.integers(0, 1000)
 
 
 @given(crash_points, crash_points, st.lists(st.tuples(crash_points, crash_points), max_size=5), st.booleans())
+@pytest.mark.release
 def test_active_time_excludes_pauses(since: int, until: int, pauses: list[tuple[int, int]], lasts: bool) -> None:
     """Compare with a model that checks every millisecond."""
     bounds = sorted({timestamp for pair in pauses for timestamp in pair})

@@ -206,6 +206,7 @@ LOADS = """
 """
 
 
+@pytest.mark.release
 async def test_a_run_stays_where_its_files_are(cluster, tmp_path):
     async with cluster() as flows:
         view = await flows.run(CLONE % "")
@@ -246,6 +247,7 @@ async def test_a_run_stays_where_its_files_are(cluster, tmp_path):
 
 
 @pytest.mark.parametrize("order", ["", "; until test -e $TOP/$(($ITEM - 1)); do sleep 0.05; done"])
+@pytest.mark.release
 async def test_a_member_keeps_its_own_version_of_a_file(cluster, tmp_path, order):
     (tmp_path / "0").touch()
     async with cluster() as flows:

@@ -156,6 +156,7 @@ def alone(tmp_path_factory, run_ids):
     return outputs, environment
 
 
+@pytest.mark.release
 def test_in_one_local_directory(tmp_path, run_ids, alone):
     assert (run_locally(tmp_path, run_ids), pages(tmp_path)) == alone
 

@@ -148,6 +148,7 @@ def with_hosts(first, *others):
 
 
 @with_hosts("shared", "general", "private")
+@pytest.mark.release
 async def test_a_flow_that_holds_the_gil_parks_and_no_task_is_harmed(shop, hosts, lock, monkeypatch, caplog):
     monkeypatch.setattr(pool, "REPORT_SECONDS", 0.6)
     find_frozen = FlowTable.find_frozen

@@ -78,6 +78,7 @@ async def test_a_command_is_stopped_at_the_access_and_no_undo_starts(cluster, tm
             assert (view.status, view.warnings) == ("succeeded", ()), harmless
 
 
+@pytest.mark.release
 async def test_a_function_is_stopped_at_the_access(cluster, tmp_path):
     async with cluster(**LIMIT) as flows:
         (flows.directory / "steps.py").write_text(FUNCTIONS % (tmp_path / "continued"))
@@ -110,6 +111,7 @@ async def test_a_step_that_cannot_be_observed_parks_but_cleanup_runs(cluster, tm
         assert (view.status, (tmp_path / "cleaned").exists()) == ("succeeded", True)
 
 
+@pytest.mark.release
 async def test_equal_growth_is_a_conflict_that_an_append_does_not_hide(cluster):
     async with cluster() as flows:
         view = await flows.run(ITEMS % ("echo row >> rows", "echo end >> rows", "wc -l < rows"))

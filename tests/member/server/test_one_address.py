@@ -65,6 +65,7 @@ def refuse_loss(member, reason):
 
 
 @pytest.mark.parametrize("namespace", ["default", "billing"])
+@pytest.mark.release
 async def test_live_logs_of_all_members_arrive_through_one(field, tmp_path, namespace):
     async with (
         published(field) as (address, _),

@@ -70,6 +70,7 @@ COMMANDS = [
 
 
 @pytest.mark.parametrize("command", release_except(COMMANDS, in_ci=[0, 2]))
+@pytest.mark.release
 def test_a_command_gives_an_import_a_disposable_database(command):
     code, out, err = graft_process(*command.format(write_module()).split(), cwd=Path.cwd())
     assert code == 0, out + err

@@ -145,6 +145,7 @@ def overlap(simulator, seed):
 
 
 @pytest.mark.skipif(not shutil.which("psql"), reason="psql is not installed")
+@pytest.mark.release
 def test_a_command_is_killed_at_a_commit(shop):
     write_flow("pass")
     command = f'psql "$DATABASE_URL" -c "{UNSAFE}" || touch survived'

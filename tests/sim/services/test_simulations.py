@@ -80,6 +80,7 @@ def test_a_finding_reproduces_although_the_server_invents_values(machine):
 
 
 @pytest.mark.parametrize("jobs", [pytest.param(1, marks=pytest.mark.slow), pytest.param(2, marks=pytest.mark.release)])
+@pytest.mark.release
 def test_ids_clocks_and_recreated_types_cause_no_finding(machine, jobs):
     (machine.home / "shop.py").write_text(CORRECT)
     options = ("--seeds", 8 * jobs**2, "--jobs", jobs, "--json")

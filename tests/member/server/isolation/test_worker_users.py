@@ -193,6 +193,7 @@ async def test_the_member_reads_logs_and_stops_steps(run):
     await run("team", shell("echo $$; exec sleep 600"), meanwhile=cancel, status="cancelled")
 
 
+@pytest.mark.release
 async def test_a_retry_can_modify_the_archived_files_of_its_run(run, home):
     async def retry(client, run_id):
         assert (await client.wait(run_id)).status == "failed"
