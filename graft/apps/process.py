@@ -49,6 +49,7 @@ from graft.worker.kinds.functions import (
     unpack_result,
 )
 from graft.worker.kinds.handlers import HANDLERS, Handler
+from graft.worker.python import import_context
 from graft.worker.python.asyncio_loop import shared_loop
 from graft.worker.python.closures import plain_closure_function
 from graft.worker.python.connection_guards import guard_connections, guard_sends
@@ -137,6 +138,7 @@ class BorrowedProcess:
             attempt.python_step.app_worker = self._spec
             attempt.python_step.test_directory = self._spec.test_directory
             current.set(attempt.python_step)
+            import_context.enter(attempt.assignment.base)  # Steps must not share the worker's decimal context.
         return self._resolve(action, attempt.assignment.node)
 
     def _resolve(self, action: PythonAction, node: Node) -> PythonFunction:
