@@ -47,7 +47,9 @@ def read() -> int:
 
 @task
 def write(total: int) -> None:
-    Path("total").write_text(str(total))
+    draft = Path(f"{uuid.uuid4()}.tmp")
+    draft.write_text(str(total))
+    draft.replace("total")
 
 @task
 def run_sql(script: str) -> None:
