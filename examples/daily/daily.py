@@ -48,7 +48,7 @@ async def orders(day: date) -> int:
     return await count_rows("orders", day)
 
 
-@app.flow(schedules=[AT_SIX])
+@app.flow(schedules=[AT_SIX], sim={"params": {"day": "2026-03-01"}})
 async def clicks(day: date) -> int:
     """Wait for the day's export, which another team delivers."""
     count = 0
