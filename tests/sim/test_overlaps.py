@@ -123,6 +123,12 @@ scratch = Path({})
 scratch.write_text(item)
 Path(item).write_text(scratch.read_text())
 """
+FILL_CACHE = """
+for name in ('x', 'y'):
+    if not Path(name).exists():
+        Path(f'{item}.tmp').write_text(f'{name}-{item}')
+        os.replace(f'{item}.tmp', name)
+"""
 OPTIMISTIC = """
 with connect() as db:
     [(last,)] = db.execute('select max(number) from invoices')
@@ -153,6 +159,7 @@ REMOTE_COUNTER = "try:\n    n = request('GET')\nexcept OSError:\n    n = 0\nrequ
             ("append('log', item)\nappend('log', f'{item} done')", {}, ""),
             ("n = int(Path('total').read_text())\ntime.sleep(3)\nPath('total').write_text(str(n + 1))", {}, FINDING),
             ("n = int(Path('total').read_text())\nawait asyncio.sleep(1)\nPath('total').write_text(str(n + 1))", {}, FINDING),  # noqa: E501
+            (FILL_CACHE, {}, TIP),
             (VOUCHER, {}, ""),
             (OPTIMISTIC, {"node": "retry.attempts = 3"}, ""),
             (OPTIMISTIC, {}, FINDING),
@@ -180,6 +187,8 @@ INCREMENT = "n=$(cat total); echo $((n + 1)) > total"
             ("mkdir -p out; echo $ITEM > out/$ITEM.tmp; mv out/$ITEM.tmp out/$ITEM", ""),
             ("echo $ITEM > out.tmp; mv out.tmp $ITEM.out", FINDING),
             ("echo $ITEM > $ITEM.tmp; mv $ITEM.tmp latest", ""),
+            ("for name in x y; do echo $name-$ITEM > $ITEM.tmp; mv $ITEM.tmp $name; done", TIP),
+            ("n=$(cat total); echo $((n + 1)) > $ITEM.tmp; mv $ITEM.tmp total", FINDING),
             ("echo $ITEM >> all; echo $ITEM done >> all", ""),
         ],
         in_ci=[0, 1],

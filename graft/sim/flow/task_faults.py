@@ -66,7 +66,7 @@ LASTING: Final = "+"  # the suffix of a failure that all later requests and atte
 
 READ: Final = "read"
 WRITE: Final = "write"
-COMMIT: Final = "commit"  # a write that is complete in itself, such as a transaction, a request, or one under a lock
+COMMIT: Final = "commit"  # a write that is complete in itself, such as a transaction, a rename or one under a lock
 
 TASK_FAULT_NOUNS: Final = {TASK_CRASH: "crash point", REQUEST_FAILURE: "request failure"}
 PERMANENT: Final = 1000  # a failure count that outlasts any limited retry policy
@@ -87,6 +87,12 @@ class Access(NamedTuple):
     text: str
     is_file: bool = False
     can_pause: bool = True  # An async task can be suspended only where it awaits something.
+
+    @classmethod
+    def of_file(cls, verb: str, name: str, *, is_locked: bool) -> Access:
+        is_atomic = is_locked or verb == "replaces"
+        kind = READ if verb == "reads" else COMMIT if is_atomic else WRITE
+        return cls(name, kind, f"{verb} {name}", is_file=True)
 
 
 class Pause(NamedTuple):

@@ -80,8 +80,7 @@ class EffectObserver:
         location = os.path.normpath(absolute_path(path, dir_fd))
         name = shared_name(location, str(self._view.cwd), str(self._view.temporary))
         if name and name not in self.logs and TOOL_DIRECTORIES.isdisjoint(Path(name).parts):
-            kind = READ if verb == "reads" else COMMIT if call.locks else WRITE
-            call.access(Access(name, kind, f"{verb} {name}", is_file=True))
+            call.access(Access.of_file(verb, name, is_locked=bool(call.locks)))
 
     def _audit_access(self, call: TaskCall, event: str, args: tuple[Any, ...]) -> None:
         if event == "open" and not isinstance(args[0], int):

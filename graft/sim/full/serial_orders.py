@@ -96,6 +96,7 @@ class _SerialCheck:
         subject = name = self._overlap.calls[first].name
         ignore_hint = ""
         rows = []
+        has_fair_winners = False
         match problems:
             case [list(differences), list(others)]:
                 # Prefer a part that both orders leave otherwise, and a result to the file with the work in progress.
@@ -106,6 +107,8 @@ class _SerialCheck:
                 subject = self._text(difference.name)
                 ignore_hint = difference.ignore_hint
                 rows = _unexpected(difference, others)
+                # Each file was put into place whole, and is as one of the orders leaves it.
+                has_fair_winners = access.is_file and access.kind == COMMIT and difference.name not in names
             case _:
                 outcome = next(problem for problem in problems if isinstance(problem, str))
         claim = self._text(f"`{first}` and `{second}` end as neither order of them does: {outcome}")
@@ -113,7 +116,7 @@ class _SerialCheck:
         cause = self._text(f"`{second}` ran while `{first}` {moment} it {access.text}")
         fix = _OWN_FILES if access.is_file else INSIDE_STEPS
         location = self._run.world.checker.locations.get(first, "")
-        if self._has_whole_transactions():
+        if has_fair_winners or self._has_whole_transactions():
             return Tip("interleaving", name, f"{claim}, when {cause}", fix, location, subject)
         values = tuple(("unexpected", self._text(excerpt(row))) for row in rows)
         return Finding("race", subject, f"{claim}\nfault: {cause}", fix + ignore_hint, values=values, location=location)
