@@ -37,7 +37,7 @@ from graft.worker.logs.tracebacks import user_traceback
 
 
 class _Ending(NamedTuple):
-    """Where a replay has ended. `outcome` and `value` are for `--json`."""
+    """The outcome of a replay. `outcome` and `value` are for `--json`."""
 
     outcome: str
     value: Any

@@ -26,7 +26,7 @@ _unpack: Final = msgspec.msgpack.Decoder().decode
 
 
 class Deadline(NamedTuple):
-    """What should have happened by some time. It concerns a `run`, a `schedule` or the `value` of a join."""
+    """A deadline for a `run`, a `schedule` or the `value` of a join."""
 
     subject: str  # the id that the run has or would have had, or the label of the value
     run: int = 0

@@ -1,4 +1,4 @@
-"""What the leader reads from stored runs for a flow trigger: its events, and the runs that fill a join's slots."""
+"""The leader's reads of stored runs for a flow trigger: its events, and the runs that fill a join's slots."""
 
 from __future__ import annotations
 

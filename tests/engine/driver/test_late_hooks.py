@@ -1,4 +1,4 @@
-"""What a `late` hook reports about runs and scheduled times, under the leader's real scheduler and timers."""
+"""The reports of a `late` hook about runs and scheduled times, under the leader's real scheduler and timers."""
 
 from __future__ import annotations
 

@@ -33,7 +33,7 @@ class Expected:
 
 
 class LateModel:
-    """What each `late` hook has to report, and when. `seen` counts the situations that have occurred."""
+    """The expected reports of each `late` hook, and their times. `seen` counts the situations that have occurred."""
 
     def __init__(self) -> None:
         self.seen = Counter[str]()
