@@ -6,6 +6,9 @@ does nothing even if retention has removed the run. A run that has failed or was
 start, which then takes the next id of its series.
 
 Other tasks start again. Otherwise a retry that polls through one would get its first answer for ever.
+
+So do starts in a transaction, which belong to its data. A retry usually skips the transactions that have committed, so
+an equal start is other work, which an id would lose. `graft.database.transact` repeats neither the data nor the start.
 """
 
 from __future__ import annotations

@@ -96,6 +96,17 @@ async def awaited_mail(ctx: graft.Context) -> int:
     return result
 
 
+@app.task(retry=graft.Retry(2, initial="1ms"))
+def drain_mailbox(ctx: graft.Context) -> None:
+    with closing(sqlite3.connect(world.database, timeout=60)) as db:
+        for rowid, user in db.execute("SELECT rowid, user FROM unsent").fetchall():
+            with db:
+                db.execute("DELETE FROM unsent WHERE rowid = ?", (rowid,))
+                mail.using(connection=db).enqueue(user)
+            if ctx.attempt == 1:
+                raise RuntimeError("interrupted")
+
+
 @app.flow
 async def two_mailings() -> None:
     for _ in range(2):
@@ -304,6 +315,14 @@ def test_a_repeated_step_finds_its_once_tasks_unless_they_have_failed(warnings, 
 
 def test_a_repeated_step_gets_the_result_of_its_once_task(warnings):
     assert (awaited_mail.enqueue().result(timeout=60), world.calls) == (1, [1])
+
+
+def test_every_transaction_of_a_repeated_step_starts_its_once_task(warnings):
+    with closing(sqlite3.connect(world.database)) as db:
+        db.executescript("CREATE TABLE unsent (user); INSERT INTO unsent VALUES (1), (1)")
+    drain_mailbox.enqueue().result(timeout=60)
+    app.settle()
+    assert world.calls == [1, 1]
 
 
 def test_other_steps_and_runs_start_their_own_once_tasks(warnings):
