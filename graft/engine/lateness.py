@@ -75,9 +75,13 @@ def _check_scheduled_time(s: State, deadline: Deadline) -> None:
 
 def _check_value(s: State, deadline: Deadline) -> None:
     value = trigger_slots.load(s, deadline.value)
+    value.late_at = 0  # Its next firing gets a new deadline.
+    trigger_slots.save(s, value)
     if (trigger := trigger_slots.trigger_of(s, value)) is not None:
         version = s.deployments[trigger.flow].current
-        reason = f"waiting for {', '.join(value.missing)}"
+        reason = "its trigger has yet to fire" if value.completion else "its trigger has failed to start a run"
+        if value.missing:
+            reason = f"waiting for {', '.join(value.missing)}"
         _add(s, trigger.flow, version.plan, version.base, deadline._replace(reason=reason))
 
 

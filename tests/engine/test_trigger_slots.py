@@ -56,6 +56,29 @@ def test_a_late_hook_reports_the_values_that_stay_incomplete(seeds):
     assert seen.keys() >= {"late value", "late run", "joint alert", "fired", "retry", "removed"}
 
 
+@pytest.mark.parametrize("has_fired_before", [False, True])
+@pytest.mark.parametrize("outcome", ["pending", "failed", "ignored", "started"])
+def test_a_late_hook_reports_a_complete_value_that_has_no_run(outcome, has_fired_before):
+    trial = LateJoinTrial(0)
+    harness = trial.harness
+    state = harness.engine.state
+    for name in ("orders", "clicks"):
+        harness.finish(harness.begin(name, "mon"))
+    if has_fired_before:
+        harness.apply(harness.firing(*state.completions))
+        harness.finish(state.meta.next_run - 1)
+        harness.finish(harness.begin("clicks", "mon"))
+    if outcome != "pending":
+        assert harness.apply(harness.firing(*state.completions, outcome)).refused is None
+    if outcome == "started":
+        harness.finish(state.meta.next_run - 1)
+    is_late = outcome in ("pending", "failed")
+    if is_late:
+        harness.lateness.expect_value("report", "day=mon, shop=a", harness.wall, trial.AFTER_MS)
+    harness.timers(trial.AFTER_MS)
+    assert len(state.live_hooks) == is_late
+
+
 def test_a_run_follows_the_params_that_an_upgrade_gives_it(harness):
     runs = [harness.begin(name, day) for name, day in [("clicks", "mon"), ("clicks", "tue"), ("orders", "mon")]]
     for run in runs:

@@ -62,7 +62,7 @@ class MatchedValue(msgspec.Struct, array_like=True):
     cause: int = 0
     completion: str = ""  # the name of the waiting firing
     arrived_at: int = 0  # when its first upstream run finished (Unix ms)
-    late_at: int = 0  # until it is complete, its deadline if it has one (`graft.engine.deadlines`)
+    late_at: int = 0  # while it `is_outstanding`, its deadline if it has one (`graft.engine.deadlines`)
     index_key: bytes = b""
 
     @property
@@ -74,6 +74,11 @@ class MatchedValue(msgspec.Struct, array_like=True):
     def missing(self) -> list[str]:
         """The flows whose slots hold no success."""
         return [flow for flow, slot in self.inputs.items() if slot.unfinished or slot.status != "succeeded"]
+
+    @property
+    def is_outstanding(self) -> bool:
+        """True if an input is missing, or if its firing is waiting or has failed."""
+        return bool(self.missing or self.completion) or self.slots[TRIGGERED] == Slot(status=triggers.FAILED)
 
     @property
     def failure(self) -> Slot | None:
@@ -229,12 +234,8 @@ def _count(
 
 
 def _record_end(s: State, value: MatchedValue, run: Run, *, is_stored: bool) -> None:
-    if not value.arrived_at:
-        value.arrived_at = run.ended_wall
-        trigger = None if is_stored or run.is_backfill else trigger_of(s, value)
-        if trigger is not None and (delay := deadlines.delay_of(s, s.deployments[trigger.flow].current.plan)):
-            value.late_at = s.meta.wall + delay
-            deadlines.add(s, value.late_at, Deadline(value.label, value=value.key))
+    is_first = not value.arrived_at
+    value.arrived_at = value.arrived_at or run.ended_wall
     if is_stored:
         return
     value.cause = run.no if run.status == "succeeded" and not run.no_triggers else 0
@@ -242,6 +243,12 @@ def _record_end(s: State, value: MatchedValue, run: Run, *, is_stored: bool) -> 
     for slot in value.inputs.values():
         if not slot.run:
             slot.status = ""
+    if value.late_at or run.is_backfill or not (is_first or (value.cause and not value.missing)):
+        return
+    trigger = trigger_of(s, value)
+    if trigger is not None and (delay := deadlines.delay_of(s, s.deployments[trigger.flow].current.plan)):
+        value.late_at = s.meta.wall + delay
+        deadlines.add(s, value.late_at, Deadline(value.label, value=value.key))
 
 
 def _uncount(s: State, run: Run, key: bytes, count: _Count) -> None:
@@ -306,7 +313,7 @@ def save(s: State, value: MatchedValue) -> None:
     _update_firing(s, value)
     if value.index_key:
         s.write("keys", value.index_key, None)
-    if value.late_at and not (value.run_count and value.missing):
+    if value.late_at and not (value.run_count and value.is_outstanding):
         deadlines.remove(s, value.late_at, Deadline(value.label, value=value.key))
         value.late_at = 0
     if not value.run_count:

@@ -6,7 +6,7 @@ from collections import Counter
 
 from attrs import evolve
 
-from graft.engine.commands import RegisterPlan
+from graft.engine.commands import FireTrigger, RegisterPlan
 from graft.plan import Node, encode
 from graft.plan.actions import PythonAction
 from graft.sim.faults import Fault
@@ -33,7 +33,7 @@ def draw_late(seed: int) -> Trial:
 
 
 class LateJoinTrial(joins.Trial):
-    """A history of a join whose flow has the hook. The join's own model says when a value arrives and is complete."""
+    """A history of a join whose flow has the hook. The join's own model says when a value arrives and has fired."""
 
     AFTER_MS = 12
 
@@ -45,6 +45,8 @@ class LateJoinTrial(joins.Trial):
         self.harness.deploy(joins.UPSTREAM[:2], ("day", "shop"))
         self.model.deploy(joins.UPSTREAM[:2], ("day", "shop"))
         self._arrived: set[str] = set()
+        self._complete: set[str] = set()  # as of their latest upstream end
+        self._failed: set[str] = set()  # whose latest firing has failed
 
     def run(self, steps: int = 150) -> Counter[str]:
         weights = {
@@ -74,12 +76,27 @@ class LateJoinTrial(joins.Trial):
         for no in [no for no in unfinished if model.runs[no].status]:
             value = model.value_of(model.runs[no])
             is_backfill = bool(self.harness.engine.state.runs[no].schedule)
-            if value not in self._arrived and not is_backfill:
+            if (value not in self._arrived or value in model.waiting()) and not is_backfill:
                 self.harness.lateness.expect_value("report", value, self.harness.wall, self.AFTER_MS)
             self._arrived.add(value)
             holders = [model.holder(name, value) for name in model.flows]
+            self._complete.discard(value)
             if all(holder and model.runs[holder].status == "succeeded" for holder in holders):
-                self.harness.lateness.withdraw_value(value)
+                self._complete.add(value)
+
+    def _fire(self, command: FireTrigger) -> None:
+        owed = set(self.model.owed)
+        super()._fire(command)
+        for value in owed - self.model.owed:
+            (self._failed.add if command.outcome == "failed" else self._failed.discard)(value)
+
+    def check(self) -> None:
+        super().check()
+        model = self.model
+        self._failed = {value for value in self._failed if not model.is_reporting(value)}
+        busy = {model.value_of(run) for run in model.runs.values() if run.flow in model.flows and not run.status}
+        for value in self._complete - busy - self._failed - model.waiting().keys():
+            self.harness.lateness.withdraw_value(value)
 
     def remove(self) -> None:
         super().remove()
@@ -87,4 +104,6 @@ class LateJoinTrial(joins.Trial):
         remaining = {model.value_of(run) for run in model.runs.values() if run.flow in model.flows}
         for value in self._arrived - remaining - set(model.reports.values()):
             self._arrived.remove(value)
+            self._complete.discard(value)
+            self._failed.discard(value)
             self.harness.lateness.withdraw_value(value)

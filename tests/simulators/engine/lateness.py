@@ -73,7 +73,8 @@ class LateModel:
 
     def expect_value(self, flow: str, label: str, wall: int, delay: int) -> None:
         self._delays[flow] = delay
-        self._expected.append(Expected(flow, label, wall + delay))
+        if all(entry.subject != label for entry in self._expected):
+            self._expected.append(Expected(flow, label, wall + delay))
 
     def withdraw_value(self, label: str) -> None:
         self._expected = [entry for entry in self._expected if entry.subject != label]
