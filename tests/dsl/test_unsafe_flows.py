@@ -315,6 +315,7 @@ KEEP = "return [x for x in found if x is not None]"
         ("for i, x in enumerate([find('a')]):\n    if x is None: get('b')", True),
         ("found = [find('a')]\nreturn found[0] is None", True),
         ("return present([find('a'), find('b')])", True),
+        ("for x in [untyped('a'), find('b')]:\n    if x is not None: get('c').after(x)", False),
         (f"found = [get(name) for name in 'ab']\n{KEEP}", False),
         (f"found = [find(name) if name == 'a' else None for name in 'ab']\n{KEEP}", False),
         (f"found = [find('a')]\nfound.append(None)\n{KEEP}", False),

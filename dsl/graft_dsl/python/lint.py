@@ -220,7 +220,7 @@ class _Reader:
         else:
             return
         if self.is_item(tested):  # A test that no declared value can change is merely redundant.
-            if is_possible or "Any" in type_.names:
+            if (is_possible or "Any" in type_.names) and text not in self.dependencies:
                 self.report(_too_early("is", tested, _FILTER), span_of(node), "error")
         elif self.is_direct(tested) or (is_possible and text not in self.dependencies):
             self.report(_too_early("is", tested, advice), span_of(node), "error")
