@@ -20,13 +20,14 @@ import linecache
 import os
 import subprocess
 import sys
-from collections.abc import Hashable, Iterator
+from collections.abc import Hashable, Iterable, Iterator
 from contextlib import suppress
 from datetime import date, time, timedelta
 from decimal import Decimal
 from functools import lru_cache
 from itertools import pairwise
 from pathlib import PurePath
+from textwrap import dedent
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
@@ -49,6 +50,8 @@ IMPORT_SECONDS: Final = 120
 _SCALARS: Final = (type(None), int, float, str, bytes, Decimal, PurePath, date, time, timedelta, enum.Enum)
 _ANY_NAME: Final = "*"
 
+type _Source = tuple[str, dict[str, Any]]  # with its globals
+
 
 class _Read(NamedTuple):
     """A plain global that a task reads, with the `repr` of its value here. A worker imports `imported` for the task."""
@@ -63,9 +66,14 @@ class _Read(NamedTuple):
 def find_assigned_global(flow: FlowFunction) -> UsageError | None:
     """Return the error for a new run of a flow, if a worker would read another value than this process has assigned."""
     reads = list(_reads_of(flow))
-    assigned = _assigned_names(frozenset(read.name for read in reads)) if reads else set()
-    for read in reads:
-        if {read.name, f"{read.module}.{_ANY_NAME}"} & assigned and _differs_when_imported(read, caller_state()):
+    names = frozenset(read.name for read, _ in reads)
+    assigned = _assigned_names(_program_sources(), names) if reads else set()
+    for read, functions in reads:
+        spellings = {read.name, f"{read.module}.{_ANY_NAME}"}
+        # A task may repeat the program's set-up in its own process.
+        if not spellings & assigned or spellings & _assigned_names(_sources_of(functions), names):
+            continue
+        if _differs_when_imported(read, read.name in assigned, caller_state()):
             return UsageError(
                 f"this program has assigned `{read.module}.{read.name}`, but `{read.task}` would read another value, "
                 "since it runs in a worker, which imports that module again",
@@ -77,7 +85,8 @@ def find_assigned_global(flow: FlowFunction) -> UsageError | None:
 # What the tasks read
 
 
-def _reads_of(flow: FlowFunction) -> Iterator[_Read]:
+def _reads_of(flow: FlowFunction) -> Iterator[tuple[_Read, list[FunctionType]]]:
+    """Yield each read, with the functions that its task may call."""
     # Both this list and `helpers` grow while they are iterated.
     tasks = [flow.function] if flow.is_async else []
     tasks += (function for function in worker_functions.get(flow, ()) if isinstance(function, FunctionType))
@@ -87,10 +96,11 @@ def _reads_of(flow: FlowFunction) -> Iterator[_Read]:
         # A task that is sent by value imports only the modules that it uses.
         modules = [task.__module__] if is_importable(task) else [module for module, _, _ in found]
         # What its own code assigns is the state of each process, such as a lazy connection's.
-        state = {name for helper in helpers if isinstance(helper, FunctionType) for name in _stored_by(helper.__code__)}
+        functions = [helper for helper in helpers if isinstance(helper, FunctionType)]
+        state = {name for function in functions for name in _stored_by(function.__code__)}
         for module, name, value in found:
             if name not in state and (text := _plain_repr(value)) is not None:
-                yield _Read(task.__name__, tuple(dict.fromkeys(modules)), module, name, text)
+                yield _Read(task.__name__, tuple(dict.fromkeys(modules)), module, name, text), functions
 
 
 def _globals_of(helper: Any, helpers: list[Any], tasks: list[Any]) -> Iterator[tuple[str, str, object]]:
@@ -154,18 +164,32 @@ def _plain_repr(value: object, depth: int = 4) -> str | None:
 # What the program assigns
 
 
-def _assigned_names(names: frozenset[str]) -> set[str]:
-    """Return the attributes that the project's code sets on its modules. `MODULE.*` stands for computed ones."""
+def _project_files() -> dict[str, str]:
     # Reading an attribute would execute a lazy module.
-    loaded = {name: module for name, module in list(sys.modules.items()) if type(module) is ModuleType}
-    files = {name: file for name in loaded if (file := project_file(name))}
-    texts = [("".join(linecache.getlines(file)), vars(loaded[name])) for name, file in files.items()]
+    loaded = [name for name, module in list(sys.modules.items()) if type(module) is ModuleType]
+    return {name: file for name in loaded if (file := project_file(name))}
+
+
+def _program_sources() -> list[_Source]:
+    files = _project_files()
+    texts = [("".join(linecache.getlines(file)), vars(sys.modules[name])) for name, file in files.items()]
     if "__main__" not in files:
         # The cells of a notebook have no modification time.
         cells = ["".join(entry[2]) for entry in list(linecache.cache.values()) if len(entry) > 1 and entry[1] is None]
         commands = [text for option, text in pairwise(sys.orig_argv) if option == "-c"]
         texts += ((text, vars(sys.modules["__main__"])) for text in (*cells, *commands))
-    modules = {name.rpartition(".")[2]: name for name in files}
+    return texts
+
+
+def _sources_of(functions: list[FunctionType]) -> Iterator[_Source]:
+    for function in map(inspect.unwrap, functions):
+        with suppress(OSError, TypeError):
+            yield dedent(inspect.getsource(function)), function.__globals__
+
+
+def _assigned_names(texts: Iterable[_Source], names: frozenset[str]) -> set[str]:
+    """Return the attributes that some code sets on the project's modules. `MODULE.*` stands for computed ones."""
+    modules = {name.rpartition(".")[2]: name for name in _project_files()}
     assigned = set()
     for text, namespace in texts:
         for owner, name in _assignments(text, names):
@@ -199,21 +223,29 @@ def _assignments(source: str, names: frozenset[str]) -> list[tuple[str, str]]:
 
 
 @lru_cache(maxsize=256)
-def _differs_when_imported(read: _Read, state: Hashable) -> bool:
-    """Import a task's module in a new process. If that fails, the step will report it."""
+def _differs_when_imported(read: _Read, is_named: bool, state: Hashable) -> bool:
+    """Return whether a worker would find another value. `is_named` is False if only a computed name may be its own."""
+    value = _import_value(read)
+    # A value that differs in every process, like a timestamp, is no evidence that a `setattr` has changed it.
+    return value not in (b"", read.value.encode()) and (is_named or value == _import_value(read))
+
+
+def _import_value(read: _Read) -> bytes:
+    """Import a task's module in a new process. If that fails, return nothing, since the step will report it."""
     command = python_command(*child_arguments("assigned_globals"))
     with suppress(subprocess.TimeoutExpired):
         done = subprocess.run(command, input=json.dumps(read).encode(), capture_output=True, timeout=IMPORT_SECONDS)
-        return done.stdout == b"differs"
-    return False
+        return done.stdout
+    return b""
 
 
 def main() -> None:
     read = _Read(*json.load(sys.stdin))
-    verdict = os.dup(1)
+    result = os.dup(1)
     os.dup2(2, 1)  # A module may print.
     for name in read.imported:
         importlib.import_module(name)
     value = getattr(importlib.import_module(read.module), read.name, ...)
-    os.write(verdict, b"same" if _plain_repr(value) == read.value else b"differs")
+    with open(result, "wb") as file:
+        file.write((_plain_repr(value) or "?").encode())
     os._exit(0)  # A module may have started a thread.

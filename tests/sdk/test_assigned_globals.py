@@ -58,10 +58,76 @@ MODULES = {
     """,
 }
 
+CONFIGURED = {
+    "settings": "import time\nBATCH = 10\nREGION = 'north'\nDRY_RUN = False\nIMPORTED_AT = time.time_ns()",
+    "boot": """
+        import settings
+
+        def configure(**options):
+            for name, value in options.items():
+                setattr(settings, name, value)
+
+        def choose_region():
+            import settings
+            settings.REGION = "south"
+    """,
+    "jobs": """
+        import boot, settings
+        from graft import flow, task
+
+        @task
+        def batch():
+            boot.configure(BATCH=50)
+            return settings.BATCH
+
+        @task
+        def region():
+            boot.choose_region()
+            return settings.REGION
+
+        @task
+        def has_started():
+            return settings.IMPORTED_AT > 0
+
+        @task
+        def purge():
+            return settings.DRY_RUN
+
+        @flow
+        async def configured():
+            return [await batch(), await region(), await has_started()]
+
+        @flow
+        async def unconfigured():
+            return await purge()
+    """,
+    "main": """
+        import boot, graft, jobs
+
+        boot.configure(BATCH=50, DRY_RUN=True)
+        boot.choose_region()
+        print(jobs.configured())
+        try:
+            jobs.unconfigured()
+        except graft.errors.UsageError as error:
+            print(error.message.split("`")[1])
+    """,
+}
+
+
+def run_program(directory, modules):
+    for name, source in modules.items():
+        (directory / f"{name}.py").write_text(dedent(source))
+    command = forked([sys.executable, "main.py"])
+    return subprocess.run(command, cwd=directory, env=environment(), capture_output=True, text=True)
+
 
 def test_only_a_new_run_is_refused_and_only_for_a_value_that_an_import_does_not_give(tmp_path):
-    for name, source in MODULES.items():
-        (tmp_path / f"{name}.py").write_text(dedent(source))
-    command = forked([sys.executable, "main.py"])
-    done = subprocess.run(command, cwd=tmp_path, env=environment(), capture_output=True, text=True)
+    done = run_program(tmp_path, MODULES)
     assert done.stdout.splitlines() == 2 * ["False south True"] + 2 * ["['settings.DRY_RUN', 'purge']"], done.stderr
+
+
+@pytest.mark.release
+def test_a_task_may_configure_itself_and_read_a_value_of_its_own_process(tmp_path):
+    done = run_program(tmp_path, CONFIGURED)
+    assert done.stdout.splitlines() == ["[50, 'south', True]", "settings.DRY_RUN"], done.stderr
