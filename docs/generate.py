@@ -23,6 +23,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from copy import copy
 from functools import partial
 from importlib import import_module
+from itertools import groupby
 from pathlib import Path
 from textwrap import dedent
 from typing import Any
@@ -73,7 +74,7 @@ from graft_dsl import CODES
 from graft_dsl.grammar import keys
 from graft_dsl.grammar.modifiers import LAYERS
 from graft_dsl.grammar.schema import SCHEMA_FILE, schema_text
-from graft_dsl.grammar.shapes import Fields, KeySpec, ListOf, Shape, TableOf, describe_shape
+from graft_dsl.grammar.shapes import Duration, Fields, KeySpec, ListOf, Shape, TableOf, TypeText, describe_shape
 from graft_dsl.kinds import KINDS
 
 DOCS = Path(__file__).resolve().parent
@@ -173,11 +174,32 @@ def code_list(names: Iterable[str]) -> str:
     return ", ".join(map(code, names))
 
 
+# Shapes that the page describes once, in place of what a diagnostic says about them.
+LINKED_SHAPES = {
+    describe_shape(Duration()): "a [duration](#types)",
+    describe_shape(TypeText()): "a [type](#types), or a table of fields",
+    describe_shape(keys.SIM.keys["faults"].shape): "a list of [faults or their classes](#faults)",
+}
+
+
+def describe_type(shape: Shape, example: str = "") -> str:
+    """Describe a shape for a table, leaving out a sample value that the row's `example` already shows."""
+    text = describe_shape(shape)
+    for description, link in LINKED_SHAPES.items():
+        text = text.replace(description, link)
+    kind, _, sample = text.partition(" such as ")
+    return kind.removesuffix(",") if sample and sample in example else text
+
+
 def fields(keys: dict[str, KeySpec]) -> str:
+    """Tabulate keys. A type that more than two keys all share is stated once, below the table."""
     rows = [
-        (f"`{name}`" + (" (required)" if field.required else ""), field.doc, describe_shape(field.shape))
+        (f"`{name}`" + (" (required)" if field.required else ""), field.doc, describe_type(field.shape))
         for name, field in keys.items()
     ]
+    types = {row[2] for row in rows}
+    if len(rows) > 2 and len(types) == 1:
+        return f"{table(('key', 'description'), [row[:2] for row in rows])}\n\nEach value is {types.pop()}."
     return table(("key", "description", "type"), rows)
 
 
@@ -202,7 +224,7 @@ def modifiers() -> str:
     parts = []
     for layer in LAYERS:
         rows = [
-            (f"`{modifier.name}`", modifier.doc, describe_shape(modifier.shape), code(modifier.example))
+            (code(modifier.name), modifier.doc, describe_type(modifier.shape, modifier.example), code(modifier.example))
             for modifier in keys.MODIFIERS.values()
             if modifier.layer == layer
         ]
@@ -279,6 +301,7 @@ OPTION_GROUPS = (
         ("--queue", "--tenant", "--error-type", "--ran-on", "--where", "--search", "--since", "--until"),
     ),
     ("selection", "cancel", ("--flow", "--waiting", "--hooks", "--yes")),
+    ("repair", "resume", ("--stale", "--plan-digest")),
     ("read", "inbox", ("--stale", "--json")),
 )
 # Single options that are listed once, by the command that defines them.
@@ -395,18 +418,24 @@ def executor_settings() -> str:
     return table(("key", "type", "default", "description"), rows)
 
 
+def without_graft_imports(example: str) -> list[str]:
+    """Return the lines of an example without its `from graft import`, and with single blank lines."""
+    text = re.sub(r"^from graft import .*\n", "", example, flags=re.MULTILINE)
+    return re.sub(r"\n{3,}", "\n\n", text).strip("\n").splitlines()
+
+
 def diagnostics() -> str:
     """Render `graft explain` for every code, with an example and its correction as one diff.
 
     Only mistakes in a flow's structure (GR2xx) and in Python (GR6xx) get theirs. The others are plain from the text.
     """
-    parts = ["That command also shows an example. In those below, `-` marks the mistake and `+` its correction.\n"]
+    parts = []
     for entry in CODES.values():
         parts.append(f"## {entry.code}: {entry.title}\n\n{entry.text.strip()}\n")
         if entry.bad is None or entry.good is None or not entry.code.startswith(("GR2", "GR6")):
             continue
-        bad = entry.bad.splitlines()
-        lines = difflib.unified_diff(bad, entry.good.splitlines(), n=len(bad), lineterm="")
+        bad = without_graft_imports(entry.bad)
+        lines = difflib.unified_diff(bad, without_graft_imports(entry.good), n=len(bad), lineterm="")
         diff = "\n".join(line.rstrip() for line in list(lines)[3:])  # The first three are headers.
         parts.append(f"```diff\n{diff}\n```\n")
     return "\n".join(parts)
@@ -445,12 +474,27 @@ def declared_metrics() -> list[Metric]:
     return [metric for _, metric in sorted(by_name.items())]
 
 
+# The sections of the metrics, by the labels that all their metrics start with.
+METRIC_SECTIONS = {
+    ("flow_namespace", "flow"): "Flows",
+    ("flow_namespace", "app"): "Apps",
+    (): "Members and the cluster",
+}
+
+
 def metrics() -> str:
-    rows = [
-        (f"`{item.name}`", type(item).__name__.lower(), ", ".join(f"`{label}`" for label in item.labels), item.help)
-        for item in declared_metrics()
-    ]
-    return table(("metric", "type", "labels", "meaning"), rows)
+    sections: dict[tuple[str, ...], list[Sequence[str]]] = {shared: [] for shared in METRIC_SECTIONS}
+    for item in declared_metrics():
+        shared = next(shared for shared in sections if tuple(item.labels[: len(shared)]) == shared)
+        labels = code_list(item.labels[len(shared) :])
+        sections[shared].append((code(item.name), type(item).__name__.lower(), labels, item.help))
+    parts = []
+    for shared, rows in sections.items():
+        parts.append(f"### {METRIC_SECTIONS[shared]}")
+        if shared:
+            parts.append(f"These all have the labels {' and '.join(map(code, shared))}.")
+        parts.append(table(("metric", "type", "further labels" if shared else "labels", "meaning"), rows))
+    return "\n\n".join(parts)
 
 
 def discovery_kinds() -> str:
@@ -461,13 +505,35 @@ def discovery_kinds() -> str:
     return table(("kind", "description"), [(f"`{kind}`", text) for kind, text in about.items()])
 
 
+# The sections of the routes, by the first segment of their paths.
+ROUTE_SECTIONS = {
+    "Reading runs": ("runs", "inbox", "overview"),
+    "Changing runs": (),  # the routes under /runs other than GET
+    "Bulk operations": ("bulk",),
+    "Flows and schedules": ("flows", "schedules"),
+    "Apps and queues": ("apps", "named-queues", "queues", "workers"),
+    "Cluster and sessions": ("cluster", "session", "openapi.json"),
+}
+
+
 def http_routes() -> str:
-    rows = []
+    """Tabulate the routes by subject. A role is shown only if it is not the usual one for the method."""
+    titles = {segment: title for title, segments in ROUTE_SECTIONS.items() for segment in segments}
+    sections: dict[str, list[Sequence[str]]] = {title: [] for title in ROUTE_SECTIONS}
     for route in all_routes():
-        roles = [role for role in ("viewer", "author", "operator") if role in allowed_roles(route.rule)]
         summary = (route.handler.__doc__ or "").partition("\n")[0]
-        rows.append((f"`{route.method} {route.path}`", "none" if route.rule == PUBLIC else roles[0], summary))
-    return table(("route", "minimum role", "description"), rows)
+        if route.rule == PUBLIC:
+            summary += " *No role*."
+        else:
+            role = next(role for role in ("viewer", "author", "operator") if role in allowed_roles(route.rule))
+            if role != ("viewer" if route.method == "GET" else "author"):
+                summary += f" *Needs `{role}`*."
+        segment = route.path.split("/")[1]
+        title = "Changing runs" if segment == "runs" and route.method != "GET" else titles[segment]
+        sections[title].append((f"`{route.method} {route.path}`", summary))
+    tables = (f"### {title}\n\n{table(('route', 'description'), rows)}" for title, rows in sections.items())
+    rule = "A `GET` needs the [role](roles.md) `viewer`, and any other method `author`. Exceptions are marked."
+    return "\n\n".join([rule, *tables])
 
 
 def roles() -> str:
@@ -603,6 +669,10 @@ NOT_CONSTRUCTED = (
     "StepTimedOut",
     "Task",
 )  # protocols, and classes that only Graft instantiates
+# Methods that only Graft's other modules call.
+INTERNAL_METHODS = ("Task.with_options", "CancelScope.adopt", "CancelScope.release", "RunReport.facts")
+# Entries that describe only the parameters which another entry does not.
+DESCRIBED_IN = {"Client.start": "graft.client.Start"}
 
 
 def format_signature(name: str, function: Any) -> str:
@@ -628,15 +698,20 @@ def format_signature(name: str, function: Any) -> str:
     return f"{prefix}{name}({', '.join(parts)})" + ("" if returns == "None" else f" -> {returns}")
 
 
+def format_items(body: str, prefix: str) -> str:
+    """Convert a section such as `Args` to a list, in which neighbours with the same text share an item."""
+    items = (" ".join(item.split()).partition(": ") for item in re.split(r"\n(?=\S)", dedent(body)))
+    groups = groupby(items, key=lambda item: item[2])
+    return "\n".join(f"- {prefix}{code_list(item[0] for item in group)}: {text}" for text, group in groups)
+
+
 def format_docstring(value: object) -> str:
     """Convert a Google-style docstring to Markdown."""
     blocks = []
     for block in re.split(r"\n\n(?=\S)", inspect.cleandoc(value.__doc__ or "")):
         heading, _, body = block.partition(":\n")
         if heading in ("Args", "Attributes", "Raises"):
-            prefix = "Raises " if heading == "Raises" else ""
-            items = (" ".join(item.split()).partition(": ") for item in re.split(r"\n(?=\S)", dedent(body)))
-            blocks.append("\n".join(f"- {prefix}`{name}`: {text}" for name, _, text in items))
+            blocks.append(format_items(body, "Raises " if heading == "Raises" else ""))
         else:
             prose, _, example = block.partition("\n\n")
             blocks.append(" ".join(prose.split()).removeprefix("::").replace("::", ":"))
@@ -644,11 +719,33 @@ def format_docstring(value: object) -> str:
     return "\n\n".join(filter(None, blocks))
 
 
+def refer_to_items(text: str, other: str) -> str:
+    """Replace the list items that the entry of `other` repeats word for word with a link to it."""
+    described = format_docstring(pkgutil.resolve_name(other)).splitlines()
+    lines = text.splitlines()
+    repeated = [line for line in lines if line.startswith("- `") and line in described]
+    names = ", ".join(line.removeprefix("- ").partition(": ")[0] for line in repeated)
+    link = f"[`{other.rpartition('.')[2]}`](#{other.replace('.', '').lower()})"
+    lines[lines.index(repeated[0])] = f"- {names}: As in {link}."
+    return "\n".join(line for line in lines if line not in repeated)
+
+
+def has_async_twin(cls: type, name: str) -> bool:
+    """Return whether the method `a{name}` is `name` as a coroutine, with only a summary for its docstring."""
+    twin = getattr(cls, f"a{name}", None)
+    if not inspect.iscoroutinefunction(twin) or "\n" in inspect.cleandoc(twin.__doc__ or ""):
+        return False
+    return format_signature(name, twin) == f"async {format_signature(name, getattr(cls, name))}"
+
+
 def document_members(cls: type) -> Iterator[str]:
     """Yield an entry for each public method and property, including inherited ones."""
     bases = [base for base in cls.__mro__ if base.__module__.startswith("graft")]
-    for name in dict.fromkeys(name for base in bases for name in vars(base) if not name.startswith("_")):
-        if name in getattr(cls, "_former_names", ()) or name.startswith("test_"):
+    names = dict.fromkeys(name for base in bases for name in vars(base) if not name.startswith(("_", "test_")))
+    twins = {f"a{name}" for name in names if has_async_twin(cls, name)}
+    for name in names:
+        title = f"{cls.__name__}.{name}"
+        if name in twins or title in INTERNAL_METHODS:
             continue
         member = getattr(cls, name)
         if isinstance(member, property):
@@ -657,7 +754,11 @@ def document_members(cls: type) -> Iterator[str]:
             signature = format_signature(name, member)
         else:
             continue
-        yield f"#### `{cls.__name__}.{name}`\n\n`{signature}`\n\n{format_docstring(member)}".rstrip()
+        text = format_docstring(member)
+        if title in DESCRIBED_IN:
+            text = refer_to_items(text, DESCRIBED_IN[title])
+        twin = f", or `await a{name}(…)` under asyncio or Trio" if f"a{name}" in twins else ""
+        yield f"#### `{title}`\n\n`{signature}`{twin}\n\n{text}".rstrip()
 
 
 def python_api(page: str) -> str:
@@ -672,11 +773,14 @@ def python_api(page: str) -> str:
             if inspect.isfunction(function) and not {name, f"{module}.{name}"} & set(NOT_CONSTRUCTED):
                 signature = format_signature(name, function)
                 params = signature[signature.index("(") + 1 : signature.rindex(")")]
-                first = first_with_params.setdefault(params, name)
-                if first != name and params.count(",") > 3:
-                    parts.append(f"{code(signature.replace(params, '…'))}, with the parameters of `{first}`.")
+                shared = next((known for known in first_with_params if f"{params}, ".startswith(f"{known}, ")), "")
+                if shared:
+                    short = code(signature.replace(shared, "…"))
+                    parts.append(f"{short}, with the parameters of `{first_with_params[shared]}`.")
                 else:
                     parts.append(code(signature))
+                    if params.count(",") > 3:
+                        first_with_params[params] = name
             parts.append(VARIABLES.get(f"{module}.{name}") or format_docstring(value))
             if inspect.isclass(value) and name != "AsyncRun":  # Its methods are those of `Run`.
                 parts += document_members(value)
