@@ -119,14 +119,13 @@ def pause_reasons() -> str:
 
 
 def cluster_rules() -> str:
-    """Tabulate the Raft invariants from the docstrings of the modules that check them."""
+    """List the Raft invariants from the docstrings of the modules that check them."""
     raft = DOCS.parent / "tests/simulators/raft"
     sources = [(raft / name).read_text() for name in ("checks/invariants.py", "oracles/__init__.py")]
     text = "\n".join(ast.get_docstring(ast.parse(source)) or "" for source in sources)
-    matches = re.findall(r"^(S\d+) +(`[^:]*): (.*(?:\n {5}.*)*)", text, re.MULTILINE)
-    return table(
-        ("invariant", "statement", "checked by"), [(name, " ".join(rule.split()), by) for name, by, rule in matches]
-    )
+    matches = re.findall(r"^(?:\* )?(S\d+)(?: +`\w+`)?: (.*(?:\n {2,}.*)*)", text, re.MULTILINE)
+    rules = ((name, " ".join(rule.split()).removesuffix(".")) for name, rule in matches)
+    return "\n".join(f"- **{name}.** {rule[0].upper()}{rule[1:]}." for name, rule in rules)
 
 
 def rejection_reasons() -> str:
@@ -305,7 +304,11 @@ OPTION_GROUPS = (
     ("read", "inbox", ("--stale", "--json")),
 )
 # Single options that are listed once, by the command that defines them.
-SHARED_OPTIONS = {"run": ("--allow-outside", "--no-bundle", "--no-wait"), "retry": ("--reason", "--plan")}
+SHARED_OPTIONS = {
+    "run": ("--allow-outside", "--no-bundle", "--no-wait"),
+    "retry": ("--reason", "--plan"),
+    "status": ("--json",),
+}
 RUN_ARGUMENT = "RUN is an id, an id prefix, `@ALIAS` or `last`."
 
 

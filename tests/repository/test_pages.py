@@ -31,6 +31,11 @@ def test_stale_section_is_regenerated(generate: ModuleType) -> None:
     assert generate.renew(fresh) == fresh
 
 
+def test_every_raft_invariant_is_listed(generate: ModuleType) -> None:
+    """They are parsed from two docstrings, whose layout may change."""
+    assert re.findall(r"^- \*\*S(\d+)", generate.cluster_rules(), re.MULTILINE) == [str(n) for n in range(1, 27)]
+
+
 def test_every_link_has_text() -> None:
     """Sphinx fills in the title, but the link is invisible in plain Markdown."""
     pages = (ROOT / "docs").rglob("*.md")
