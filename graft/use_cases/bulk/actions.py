@@ -3,19 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Container
-from contextlib import aclosing
 from shlex import quote
 from typing import Final
 
 from attrs import evolve
 
 from graft.api.inspection import RetryQuery
-from graft.api.operations import DRY_RUN, Cancel, Dismiss, Pause, Redo, Resolve, Resume, Retry, Unpause, Upgrade
+from graft.api.operations import Cancel, Dismiss, Pause, Redo, Resolve, Resume, Retry, Unpause
 from graft.api.protocol import RunReader, Service
 from graft.api.repairs import StaleCheck
-from graft.api.run_query import FAILING, IS_PAUSED, IS_SUSPECT, RunQuery, comparison
+from graft.api.run_query import FAILING, IS_PAUSED, IS_SUSPECT, comparison
 from graft.api.runs import RunSummary
-from graft.errors import Denied, ErrorCode, RunConflict, UnknownRun, UsageError
+from graft.errors import RunConflict, UnknownRun, UsageError
 from graft.reasons import parse_reason
 from graft.service.resolution import ADD_RESULT_HINT, DID, DID_NOT, REMAINING_STEPS
 from graft.statuses import BAD, FINAL, MANUAL
@@ -240,21 +239,6 @@ def retry_action(
         continues_runs=True,
         ends_delays=True,
     )
-
-
-async def find_unreplayable(service: Service, query: RunQuery) -> set[str]:
-    """Return the ids of the unfinished runs that are going to park once they move to their app's current release."""
-    async with aclosing(service.find(evolve(query, live=True))) as runs:
-        run_ids = [run.run_id async for run in runs if not run.is_parked]
-    unreplayable = set()
-    for run_id in run_ids:
-        try:
-            view = await service.get(run_id, brief=True)
-            await service.submit(Upgrade(run_id, view.plan, view.flow_base, data=DRY_RUN))
-        except (RunConflict, UnknownRun, Denied) as error:
-            if isinstance(error, RunConflict) and error.code == ErrorCode.CANNOT_REPLAY:
-                unreplayable.add(run_id)
-    return unreplayable
 
 
 def redo_action(request: Redo, unreplayable: Container[str], *, unsuccessful: bool) -> BulkAction:

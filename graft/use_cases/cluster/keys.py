@@ -5,16 +5,13 @@ Members cannot relay these calls, since a member's certificate does not have an 
 
 from __future__ import annotations
 
-from contextlib import AsyncExitStack
 from pathlib import Path
-
-from attrs import evolve
 
 from graft.api.membership import KeyStatus, MemberView
 from graft.client import Client
-from graft.client.addresses import parse_addresses
 from graft.errors import GraftError, UsageError
 from graft.service.maintenance.key_rotation import key_status, rotate_offline
+from graft.use_cases.cluster.member_connections import open_member
 from graft.use_cases.connections.location import Location
 
 KeyReport = dict[str, KeyStatus | GraftError]
@@ -33,33 +30,12 @@ async def cluster_keys(location: Location, client: Client, *, rotate: bool) -> K
         try:
             if member.id == connected:
                 report[member.id] = await _call(client, member, rotate)
-            elif not member.address:
-                raise UsageError("its address is unknown", hint="try again when it has joined")
             else:
-                report[member.id] = await _call_directly(location, member, rotate)
+                async with open_member(location, member) as direct:
+                    report[member.id] = await _call(direct, member, rotate)
         except GraftError as error:
             report[member.id] = error
     return report
-
-
-async def _call_directly(location: Location, member: MemberView, rotate: bool) -> KeyStatus:
-    """Call a member at its advertised address, or else at whichever of the user's addresses leads to it."""
-    problems: list[str] = []
-    for address in dict.fromkeys([member.address, *parse_addresses(location.servers)]):
-        async with AsyncExitStack() as stack:
-            try:
-                options = evolve(location, servers=(address,)).client_options()
-                options["patience_seconds"] = 0.0
-                direct = await stack.enter_async_context(Client(address, **options))
-                responder = (await direct.status()).member
-            except GraftError as error:
-                problems.append(error.message)
-                continue
-            if responder == member.id:
-                return await _call(direct, member, rotate)
-            problems.append(f"{responder} responded in its place")
-    hint = f"this command connects to each member: add an address of {member.id} to --server, such as a forwarded port"
-    raise GraftError(problems[0], hint=hint)
 
 
 async def _call(client: Client, member: MemberView, rotate: bool) -> KeyStatus:

@@ -146,7 +146,7 @@ async def test_a_faulty_release_is_ramped_rolled_back_and_redone(tmp_path, proce
             await send(good.port, f"/orders/{run}/review")
 
         async def is_repaired():
-            """Redo the runs that have parked since. A member without a worker cannot tell beforehand that they will."""
+            """Redo the runs that have parked since."""
             (app,) = await read(engine, "apps")
             if any(release.parked_runs for release in app.releases):
                 await graft(*redo, check=False)

@@ -326,13 +326,14 @@ def _redo_matching(
 ) -> int:
     from graft.cli.bulk import act_on_matching
     from graft.cli.options.cluster import call_service
-    from graft.use_cases.bulk.actions import find_unreplayable, redo_action
+    from graft.use_cases.bulk.actions import redo_action
+    from graft.use_cases.bulk.unreplayable import find_unreplayable
 
     query = selector.filters.query(hooks=selector.hooks, live=True)
     unreplayable = set[str]()
 
     async def replay(service: Service) -> None:
-        unreplayable.update(await find_unreplayable(service, query))
+        unreplayable.update(await find_unreplayable(service, location, query, warn))
 
     location = location.accepting_environment()
     if location.is_remote or has_owner(location.data):  # Otherwise the app has no worker that could replay a run.
