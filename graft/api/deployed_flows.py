@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path, PurePosixPath
 from typing import Any, Protocol
@@ -101,6 +101,20 @@ async def _accepting_version(reader: RunReader, name: str, params: Mapping[str, 
             if accepts_params(candidate.plan, params):
                 return candidate
     return current
+
+
+async def candidate_start(reader: RunReader, start: Start) -> Start | None:
+    """Return a start of the same flow on its app's candidate, if there is one."""
+    if split_app_base(str(start.base)):
+        with suppress(UnknownFlow):
+            candidate = (await reader.deployment(start.plan.name, CANDIDATE_VERSION)).content
+            return evolve(start, plan=candidate.plan, base=candidate.base)
+    return None
+
+
+def has_params(plan: Plan, names: Iterable[str]) -> bool:
+    """Return whether a flow declares all these params. This chooses a release before their values are converted."""
+    return {param.name for param in plan.root.params}.issuperset(names)
 
 
 async def submit_with_start(

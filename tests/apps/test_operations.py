@@ -39,7 +39,7 @@ class Shop:
         self.client = client
         self.engine = api.engine
         self.workers = FakeWorkers(api.engine, api.engine.host)
-        self._address = address
+        self.address = address
         self._capsys = capsys
 
     async def start(self, run_id, release="A", plan=None):
@@ -52,7 +52,7 @@ class Shop:
     async def graft(self, *arguments):
         """Run a command, and return its output with normalized spaces."""
         self._capsys.readouterr()
-        await trio.to_thread.run_sync(main, [*arguments, "--server", self._address])
+        await trio.to_thread.run_sync(main, [*arguments, "--server", self.address])
         return " ".join("".join(self._capsys.readouterr()).split())
 
     def sample(self, max_flows=10):

@@ -5,6 +5,7 @@ import re
 from functools import partial
 
 import pytest
+import trio
 
 import graft
 from graft.api.starts import Start
@@ -17,6 +18,7 @@ from tests.apps.fake_workers import order_plan
 from tests.apps.test_operations import SHOP, shop  # noqa: F401
 from tests.apps.test_probes import OK, get
 from tests.member.server.harness import lazy_hosts, steady_members  # noqa: F401
+from tests.support.forking import graft_command
 from tests.support.steady_clock import steady_clock  # noqa: F401
 from tests.support.teams import open_teams
 from tests.support.waiting import until, until_sync
@@ -90,6 +92,21 @@ async def test_only_params_that_the_current_release_lacks_send_a_start_to_the_ca
         await shop.client.start_run(Start(WITH_COUPON, params, "app:shop/B", run_id))
         await shop.client.start_flow("order", params, run_id=f"{run_id}-by-name")
         assert {(await shop.client.summary(id)).release for id in (run_id, f"{run_id}-by-name")} == {release}
+
+
+@pytest.mark.release
+async def test_a_start_by_name_finds_the_params_of_the_candidate(shop, tmp_path):  # noqa: F811
+    await ramping(shop, WITH_COUPON)
+    file = tmp_path / "params.json"
+    file.write_text('{"coupon": "x"}')
+    command = [*graft_command(), "run", "order", "--detach", "--server", shop.address]
+    for run_id, options in {"plain": (), "option": ("--coupon", "x"), "file": ("--params-file", str(file))}.items():
+        await trio.run_process([*command, "--id", run_id, *options])
+    for run_id, params in {"plain-call": {}, "call": {"coupon": "x"}}.items():
+        await graft.astart("order", params, id=run_id, server=shop.address)
+    releases = {run.run_id: run.release for run in await shop.client.list()}
+    assert releases == {"plain": "A", "option": "B", "file": "B", "plain-call": "A", "call": "B"}
+    assert (await shop.client.get("option")).params == {"coupon": "x"}
 
 
 async def test_a_flow_that_only_the_candidate_has_starts_by_name(shop):  # noqa: F811

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from attrs import evolve
 
-from graft.api.deployed_flows import deployed_start
+from graft.api.deployed_flows import candidate_start, deployed_start
 from graft.cli.options.location import NAMES, parse_location
 from graft.cli.read_session import read
 from graft.cli.render.terminal import warn
@@ -31,8 +31,8 @@ if TYPE_CHECKING:
     from graft_dsl import Compiled
 
 
-def find_deployed(ctx: click.Context, args: list[str], name: str) -> Start:
-    """Look up a flow at the location that `args` select. Raises UsageError."""
+def find_deployed(ctx: click.Context, args: list[str], name: str) -> tuple[Start, Start | None]:
+    """Look up a flow, and its version in an app's candidate, at the location that `args` select. Raises UsageError."""
     options = [param for param in ctx.command.params if param.name in (*NAMES, "run_id")]
     parser = click.Command(ctx.command.name, params=options, add_help_option=False)
     with parser.make_context(None, list(args), ignore_unknown_options=True, allow_extra_args=True) as early:
@@ -40,16 +40,22 @@ def find_deployed(ctx: click.Context, args: list[str], name: str) -> Start:
         location, run_id = parse_location(early, early.params), early.params["run_id"]
     if ctx.resilient_parsing and location.is_remote:
         raise UsageError("shell completion does not contact a cluster")
-    look_up = partial(read_deployed, name=name, body=lambda reader: deployed_start(reader, name, {}, run_id))
+
+    async def read_versions(reader: RunReader) -> tuple[Start, Start | None]:
+        start = await deployed_start(reader, name, {}, run_id)
+        return start, await candidate_start(reader, start)
+
+    look_up = partial(read_deployed, name=name, body=read_versions)
     if selected == location.namespace:
         return look_up(location)
     with suppress(UsageError, UnknownFlow, Denied):  # the flag may belong to a param of the flow
-        if _has_namespace_param(start := look_up(location)):
-            return start
-    start = look_up(evolve(location, namespace=validate_namespace(selected)))
+        start, candidate = look_up(location)
+        if _has_namespace_param(start):
+            return start, candidate
+    start, candidate = look_up(evolve(location, namespace=validate_namespace(selected)))
     if _has_namespace_param(start):
         raise UsageError(f"--namespace is a parameter of the flow {name}", hint=f"set {NAMESPACE_VARIABLE}={selected}")
-    return start
+    return start, candidate
 
 
 def _has_namespace_param(start: Start) -> bool:
