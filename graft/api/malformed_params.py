@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from datetime import time
+from datetime import date, datetime, time
 from decimal import Decimal
 from typing import Any, Final
 from uuid import UUID
@@ -15,6 +15,7 @@ import msgspec
 from graft.plan import Plan
 from graft.plan.param_types import PARSED_TYPES, is_stricter, param_types
 from graft.plan.python_types import (
+    FLOAT,
     INT,
     MAPPINGS,
     NUMBERS,
@@ -30,6 +31,7 @@ from graft.plan.types import problems as type_problems
 
 _CLASSES: Final[dict[str, type]] = {cls.__name__: cls for cls in (Decimal, UUID, time, bytes)}
 _INT_KEY: Final = generic("key", INT)
+_KEY_CLASSES: Final = {PythonType("date"): date, PythonType("datetime"): datetime, generic("key", FLOAT): float}
 
 
 def malformed_params(plan: Plan, params: Mapping[str, Any]) -> dict[str, str]:
@@ -65,9 +67,14 @@ def _malformed(type_: PythonType, value: Any, path: str) -> Iterator[tuple[str, 
         yield path, value, f"{len(type_.members[0].args)} items"
     for index, item in enumerate(value) if type(value) is list else ():
         item_type = part_type(type_, index)
-        if item_type.name in {"str", *NUMBERS} and type_problems(stored_type(item_type), item):
+        if item_type.name in {"str", "date", "datetime", *NUMBERS} and type_problems(stored_type(item_type), item):
             yield f"{path}[{index}]", item, stored_type(item_type)
         yield from _malformed(item_type, item, f"{path}[{index}]")
     for key, item in value.items() if type(value) is dict else ():
+        if key_class := _KEY_CLASSES.get(key_type(type_)):
+            try:
+                msgspec.convert(key, key_class, strict=False)
+            except msgspec.ValidationError:
+                yield path, key, f"a {key_class.__name__} as a key"
         yield from _malformed(key_type(type_), key, path)
         yield from _malformed(part_type(type_, key), item, f"{path}.{key}")

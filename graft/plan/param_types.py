@@ -42,7 +42,8 @@ def with_param_types(plan: Plan, types: Mapping[str, PythonType]) -> Plan:
 def is_stricter(type_: PythonType) -> bool:
     """Return whether a type has a part that is parsed from a string, or a tuple of a fixed length."""
     is_parsed = not type_.rich_names.isdisjoint((*PARSED_TYPES, "key"))
-    return is_parsed or type_.name in ("tuple", "namedtuple") or any(map(is_stricter, type_.args))
+    has_dated_keys = type_.name == "dict" and not type_.args[0].names.isdisjoint(("date", "datetime"))
+    return is_parsed or has_dated_keys or type_.name in ("tuple", "namedtuple") or any(map(is_stricter, type_.args))
 
 
 def param_types(plan: Plan) -> dict[str, PythonType]:

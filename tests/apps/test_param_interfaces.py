@@ -132,6 +132,10 @@ TYPES = {
     "tags": (frozenset[str], few(WORDS).map(frozenset)),
     "rates": (dict[str, Decimal], st.dictionaries(WORDS, DECIMALS, max_size=2)),
     "names": (dict[int, str], st.dictionaries(INTS, WORDS, max_size=2)),
+    "daily": (dict[date, int], st.dictionaries(st.dates(), INTS, max_size=2)),
+    "timed": (dict[datetime, float], st.dictionaries(DATETIMES, FLOATS, max_size=2)),
+    "shares": (dict[float, int], st.dictionaries(FLOATS, INTS, max_size=2)),
+    "slot": (tuple[date, datetime], st.tuples(st.dates(), DATETIMES)),
     "line": (Line, st.builds(Line, DECIMALS, st.dates())),
     "box": (Box, st.builds(Box, FLOATS)),
     "point": (Point, st.builds(Point, INTS, WORDS)),
@@ -158,7 +162,7 @@ def as_json(value):
         case list() | tuple() | set() | frozenset():
             return list(map(as_json, value))
         case Mapping():
-            return {str(key): as_json(item) for key, item in value.items()}
+            return {str(as_json(key)): as_json(item) for key, item in value.items()}
         case Patch():
             return value.model_dump(exclude_unset=True)
         case Line():
@@ -348,10 +352,14 @@ STRICT = {
     "prices": list[Decimal],
     "names": dict[int, str],
     "pair": tuple[int, str],
+    "days": dict[date, int],
+    "shares": dict[float, int],
+    "slot": tuple[datetime, int],
     "age": Annotated[int, pydantic.Field(gt=0)],
     "ratio": Ratio,
 }
 VALID = {"prices": [], "names": {}, "pair": [1, "a"], "age": 1, "ratio": 0.5}
+VALID |= {"days": {"2020-01-01": 1}, "shares": {"0.5": 1}, "slot": ["2020-01-01T09:00:00", 1]}
 
 
 @pytest.mark.parametrize("kind", ["task", "flow", "dag"])
@@ -364,7 +372,17 @@ def test_every_interface_for_json_refuses_a_malformed_decimal(site, kind):
                 getattr(site, interface)(f"strict_{kind}", VALID | {"prices": ["12,50"]})
 
 
-@pytest.mark.parametrize(("name", "value"), [("names", {"one": "a"}), ("pair", [1]), ("pair", ["a", "a"])])
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("names", {"one": "a"}),
+        ("days", {"today": 1}),
+        ("shares", {"0,5": 1}),
+        ("pair", [1]),
+        ("pair", ["a", "a"]),
+        ("slot", ["now", 1]),
+    ],
+)
 def test_a_start_by_name_checks_keys_and_tuples(site, name, value):
     with pytest.raises(InvalidParams, match=f'"field": "{name}"'):
         site.http("strict_dag", VALID | {name: value})
