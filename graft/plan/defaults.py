@@ -9,6 +9,7 @@ An exact record             Its tag lists the fields under `DEFAULTS`.
 The arguments of a call     Their digest identifies the call, so the marks move to the argument `DEFAULTS_ARGUMENT`.
 A param or message in JSON  A type hint around it lists the *other* fields under `CHANGED`, as `module:Class.field`.
 A DAG's result in JSON      It has such a hint if it is only passed whole. Otherwise each record in it has one.
+                            It also lists the numbers of enum members and of named tuples' fields (`own_result_marks`).
 A call that sends one       `PATHS_ARGUMENT` has the paths of the fields, and `CHANGED_ARGUMENT` the receiver's list.
 The summary of a param      A tab precedes each such key. The leader compares starts without reading a blob.
 ==========================  ============================================================================================

@@ -33,7 +33,7 @@ from graft.usercode.structuring import UNIONS, IsInstance, Structurer, at_locati
 from graft.values import CodecError, Decoder
 from graft.values.classes import instance_phrase
 from graft.values.params import unmarked
-from graft.values.record_codecs import removed_field
+from graft.values.record_codecs import check_number, removed_field, supports
 
 _COLLECTIONS = {"tuple": tuple, "set": set, "frozenset": frozenset}
 _CONTAINER_CODECS = (*_COLLECTIONS, "dict")
@@ -65,20 +65,25 @@ def classes_in(annotation: Any, seen: set[type]) -> Iterator[type]:
 
 
 def check_changed_fields(annotation: Any, body: Body, *, may_have_moved: bool = True) -> None:
-    """Raise ClassChanged if converting JSON would drop a field that another release has set in the same class.
+    """Raise ClassChanged if converting JSON would drop or misread what another release has set in the same class.
 
     With `may_have_moved`, a class that is gone from its module is the declared one of its name. That does not hold for
     a message, which another service may have sent. A sender chooses the names, so this imports nothing.
     """
-    records = [cls for cls in classes_in(annotation, set()) if field_annotations(cls) is not None]
+    records = [cls for cls in classes_in(annotation, set()) if supports(cls)]
     for changed in body[CHANGED]:
         reference, _, name = changed.rpartition(".")
+        reference, _, number = reference.partition("=")
         module, _, qualname = reference.partition(":")
         cls = getattr(sys.modules.get(module), "__dict__", {}).get(qualname)
         if not isinstance(cls, type):
             namesakes = (record for record in records if record.__qualname__ == qualname)
             cls = next((record for record in namesakes if may_have_moved or record.__module__ == module), object)
-        if not set(records).isdisjoint(cls.__mro__) and not _keeps_field(cls, name):
+        if set(records).isdisjoint(cls.__mro__):
+            continue
+        if number:
+            check_number(cls, name, number)
+        elif not _keeps_field(cls, name):
             raise removed_field(cls, name)
 
 

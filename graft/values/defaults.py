@@ -9,6 +9,7 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from enum import Enum, Flag
 from functools import lru_cache
 from typing import Any, Final, Literal, NamedTuple, get_args, get_origin
 
@@ -116,14 +117,31 @@ def own_changed_fields(value: Any) -> list[str]:
     return [f"{qualified_name(type(value))}.{field.name}" for field in fields]
 
 
+def result_marks(value: Any) -> list[str]:
+    """Return all that a release must keep to read the JSON form of a DAG's result."""
+    return sorted({mark for _, part in _records(value) for mark in own_result_marks(part)})
+
+
+def own_result_marks(value: Any) -> list[str]:
+    """Return `own_changed_fields`, and the numbers that stand for names in JSON, as `module:Class=NUMBER.name`."""
+    marks = own_changed_fields(value)
+    numbers: list[tuple[int, str]] = []
+    if isinstance(value, Enum):
+        members: Any = value if isinstance(value, Flag) else [value]
+        numbers = [(member.value, member.name) for member in members if type(member.value) is int]
+    elif isinstance(value, tuple):
+        numbers = list(enumerate(getattr(value, "_fields", ())))
+    return marks + [f"{qualified_name(type(value))}={number}.{name}" for number, name in numbers]
+
+
 def has_records(value: Any) -> bool:
-    return any(_records(value))
+    return any(fields_of(record.__class__) for _, record in _records(value))
 
 
 def _records(
     value: Any, path: FieldPath | None = (), ancestors: tuple[int, ...] = ()
 ) -> Iterator[tuple[FieldPath | None, Any]]:
-    """Yield the records in a value, with their paths in its JSON form. Those in a set have none."""
+    """Yield the records and enums in a value, with their paths in its JSON form. Those in a set have none."""
     # A field that a model excludes from its JSON may lead back to it.
     if value is None or type(value) in (str, int, float, bool) or id(value) in ancestors:
         return
@@ -132,7 +150,7 @@ def _records(
         yield from _records(value.root, path, ancestors)
         return
     fields = fields_of(value.__class__)
-    if fields:
+    if fields or isinstance(value, Enum):
         yield path, value
 
     children: list[tuple[str | int, Any]]

@@ -30,7 +30,7 @@ from graft.plan.defaults import with_changed_fields
 from graft.plan.python_types import DICTS, field_annotations
 from graft.plan.tags import HINT, make_tag, tag_body
 from graft.values.classes import class_name, class_reference, instance_phrase
-from graft.values.defaults import own_changed_fields
+from graft.values.defaults import own_result_marks
 from graft.values.encoding import Encoder, string_form
 from graft.values.registry import CodecError
 
@@ -111,7 +111,7 @@ class Hinter:
         if type(value) in self._skipped or tag_body(stored):
             return stored
         hinted = self._add_type(stored, value)
-        if self._marks_changes and (changed := own_changed_fields(value)):
+        if self._marks_changes and (changed := own_result_marks(value)):
             return with_changed_fields(hinted, changed)
         return hinted
 

@@ -72,6 +72,15 @@ def removed_field(cls: type, name: str) -> CodecError:
     return _changed_class(cls, f"no longer has the field `{name}`", "keep the field")
 
 
+def check_number(cls: Any, name: str, number: str) -> None:
+    """Raise ClassChanged if JSON's `number` no longer stands for an enum's member, or for a named tuple's field."""
+    if issubclass(cls, Enum):
+        if name not in cls.__members__ or str(cls[name].value) != number:
+            raise _changed_class(cls, f"no longer has `{name} = {number}`", "keep the member and its value")
+    elif name in getattr(cls, "_fields", ()) and str(cls._fields.index(name)) != number:
+        raise _changed_class(cls, f"no longer has `{name}` at the index {number}", "keep the order of its fields")
+
+
 def required_field(cls: type, name: str) -> CodecError:
     return _changed_class(cls, f"requires the field `{name}`, which the stored value lacks", "give it a default")
 

@@ -3,7 +3,9 @@
 import json
 import secrets
 import sys
+from collections import namedtuple
 from dataclasses import field, make_dataclass
+from enum import Enum, Flag
 from typing import Any
 
 import pydantic
@@ -194,3 +196,79 @@ def test_a_replay_shows_records_without_their_marks(many_records, shared_data, c
     assert run_command([*command, "--json"]) == 0
     results = [json.loads(line).get("result") for line in capsys.readouterr().out.splitlines()]
     assert [{"cents": 100, "discount": 30}] * 100 in results
+
+
+def make_numbered_app(data, release, received, names):
+    """Return a release whose enum and named tuple have `names`, in that order."""
+    module = sys.modules[__name__]
+    module.Side = Enum("Side", names, module=__name__)
+    module.Sides = Flag("Sides", names, module=__name__)
+    module.Totals = namedtuple("Totals", names, defaults=[0] * len(names), module=__name__)
+    app = graft.App("shop", data=data, release=release)
+
+    def add_flows(cls, value):
+        def make() -> list[cls]:
+            return [value]
+
+        def use(ctx: graft.Context, item: cls) -> None:
+            received[ctx.run_id] = item == value
+
+        def use_all(ctx: graft.Context, items: list[cls]) -> None:
+            received[ctx.run_id] = items == [value]
+
+        for function in (make, use, use_all):
+            function.__name__ += cls.__name__
+            function.__qualname__ = function.__name__
+            setattr(module, function.__name__, graft.task(function))
+        make, use, use_all = (getattr(module, function.__name__) for function in (make, use, use_all))
+
+        @app.flow(name=f"{cls.__name__.lower()}_whole")
+        def whole():
+            items = make()
+            use_all(items).after(graft.signal("confirmed").after(items))
+
+        @app.flow(name=f"{cls.__name__.lower()}_item")
+        def item():
+            items = make()
+            use.map(items).after(graft.signal("confirmed").after(items))
+
+        if cls is module.Side:
+
+            @app.flow
+            def condition():
+                items = make()
+                use(items[0]).when(items[0] == value).after(graft.signal("confirmed").after(items))
+
+    add_flows(module.Side, module.Side.debit)
+    add_flows(module.Sides, module.Sides.debit)
+    add_flows(module.Totals, module.Totals(debit=30, credit=100))
+    return app
+
+
+@pytest.mark.slow
+@pytest.mark.release
+def test_a_renumbered_enum_or_a_reordered_named_tuple_parks_the_run(tmp_path):
+    data = tmp_path / "data"
+    received = {}
+    try:
+        with make_numbered_app(data, "v1", received, ["debit", "credit"]) as app:
+            runs = [graft.start(flow, id=name) for name, flow in app.flows.items()]
+            for run in runs:
+                until_sync(lambda run=run: run.status() == "waiting")
+
+        reordered = make_numbered_app(data, "v2", received, ["credit", "debit"])
+        found = problems(reordered, data)
+        with reordered:
+            for run in runs:
+                run.signal("confirmed")
+            for run in runs:
+                until_sync(lambda run=run: run.id in received or "no longer has" in repr(events(data, run)))
+        assert not received
+        assert found.keys() == {run.id for run in runs}
+
+        with make_numbered_app(data, "v3", received, ["debit", "credit", "fee"]):
+            for run in runs:
+                graft.get_run(run.id).result(timeout=DEFAULT_TIMEOUT_SECONDS)
+        assert received == {run.id: True for run in runs}
+    finally:
+        release_directory(data)

@@ -25,7 +25,7 @@ from graft.usercode.importer import import_module
 from graft.usercode.losses import Loss
 from graft.values import CodecError, Decoder, Encoder, needs_tags
 from graft.values.classes import has_finder
-from graft.values.defaults import changed_fields
+from graft.values.defaults import result_marks
 from graft.values.encoding import JSON_SCALARS, Substitute, exact_value
 from graft.values.hints import Hinter, is_json, is_lossy
 from graft.values.params import mark_param
@@ -107,7 +107,7 @@ def _with_hints(
         more = ", …" * (len(others) > MAX_PATHS)
         warn_once(attempt, f"{text} (likewise {', '.join(others[:MAX_PATHS])}{more})" if others else text)
     has_one_mark = assignment.app is not None and (is_whole or is_validator(assignment.node.name))
-    if has_one_mark and (changed := changed_fields(value)):
+    if has_one_mark and (changed := result_marks(value)):
         return with_changed_fields(stored, changed)
     return stored
 
