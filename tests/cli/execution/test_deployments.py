@@ -167,7 +167,7 @@ def test_a_replaced_version_is_never_started(graft, ok, deploy, monkeypatch):
     deploy(VALUE)
     stale = deployed_flow.read(deployed_flow.Location(), lambda reader: deployed_flow.deployed_start(reader, "etl", {}))
     deploy(VALUE.replace("* 2", "* 3"))
-    monkeypatch.setattr(deployed_flow, "find_deployed", lambda *_: stale)
+    monkeypatch.setattr(deployed_flow, "find_deployed", lambda *_: (stale, None))
     assert "was redeployed" in graft("run", "etl").err
     assert ok("runs", "--json") == ""
 
