@@ -56,7 +56,6 @@ from graft.plan.error_types import FAMILIES, GROUP, PLAIN
 from graft.plan.joins import READY, RULES, Rule
 from graft.plan.nesting import MAX_JSON_DEPTH
 from graft.plan.sim_settings import FAULT_CLASSES, FAULTS, MEASURES, MODELS
-from graft.security.roles import ROLE_DESCRIPTIONS
 from graft.sim.flow.invariants import RULES as SIM_RULES
 from graft.statuses import PAUSES, REJECTION_REASONS, STATUSES
 from graft.storage.space import DISK_THRESHOLDS, QUOTA_THRESHOLDS
@@ -80,6 +79,12 @@ from graft_dsl.kinds import KINDS
 DOCS = Path(__file__).resolve().parent
 INDEXED = ("decisions", "reference")
 PART = re.compile(r"(?P<head><!-- generated: (?P<name>[a-z-]+) -->\n).*?(?P<tail><!-- end -->)", re.DOTALL)
+ROLE_DESCRIPTIONS = {
+    "member": "a cluster member",
+    "operator": "manages members, API tokens, snapshots and backups, and has all author permissions",
+    "author": "starts, stops, repairs and inspects runs",
+    "viewer": "has read-only access",
+}
 
 
 def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:

@@ -7,17 +7,12 @@ from collections.abc import Sequence
 from datetime import datetime
 from typing import Any
 
-from graft.utilities.safe_text import json_text
+from graft.utilities.safe_text import json_text, truncate
 
 MAX_LISTED = 6
 PRETTY_COLUMNS = 88
 PRETTY_DEPTH = 20
 TOO_DEEP = "… nested too deeply to show"
-
-
-def truncate(text: str, columns: int) -> str:
-    """Truncate `text` to `columns` characters with an ellipsis."""
-    return text if len(text) <= columns else text[: max(0, columns - 1)] + "…"
 
 
 def status_label(status: str) -> str:

@@ -37,11 +37,11 @@ from graft.async_flows.unwinding import unwinding_position
 from graft.async_flows.values.converted_names import ConvertedNames
 from graft.async_flows.values.received import ReceivedValues
 from graft.errors import UsageError
-from graft.formatting import truncate
 from graft.plan.calls import MAX_CALLS, MAX_TEXT, VERSION_PATCHES, WARNING_CALLS, Call, JournalPage
 from graft.plan.quantities import MAX_DURATION_MS
 from graft.plan.tags import displayed
 from graft.usercode.by_value.files import without_digests
+from graft.utilities.safe_text import truncate
 from graft.values import CodecError
 from graft.values.encoding import JSON_SCALARS
 

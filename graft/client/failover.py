@@ -14,6 +14,7 @@ from attrs import frozen
 from graft.errors import Denied, GraftError, NoQuorum, NotReady, Rejected, Unreachable
 from graft.platform.system import SystemEntropy
 from graft.statuses import TRANSIENT_REASONS
+from graft.transport.connections import with_address
 from graft.transport.rate_limits import RATE_LIMITED
 
 # The errors of addresses, from most to least informative.
@@ -59,13 +60,11 @@ class AddressErrors:
         primary = self._errors[address]
         if len(self._errors) == 1:
             return primary
-        others = [
-            _with_address(source, error.message) for source, error in self._errors.items() if error is not primary
-        ]
+        others = [with_address(source, error.message) for source, error in self._errors.items() if error is not primary]
         if _rank(primary) < _RANKS.index(Unreachable):
             primary.hint = "\n".join([*filter(None, [primary.hint]), *others])
             return primary
-        lines = [_with_address(source, error.message) for source, error in self._errors.items()]
+        lines = [with_address(source, error.message) for source, error in self._errors.items()]
         hints = [error.hint for error in self._errors.values() if error.hint]
         return Unreachable(
             f"cannot reach a member at any of the {len(lines)} addresses",
@@ -73,11 +72,6 @@ class AddressErrors:
             sent=any(map(_was_sent, self._errors.values())),
             hint="\n".join([*lines, *dict.fromkeys(hints)]),
         )
-
-
-def _with_address(address: str, text: str) -> str:
-    """Prefix `text` with the address, unless it already starts with it."""
-    return text if text.startswith(f"{address}:") else f"{address}: {text}"
 
 
 def _was_sent(error: GraftError) -> bool:

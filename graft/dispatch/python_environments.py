@@ -44,7 +44,7 @@ from graft.usercode.environments.flow_base import base_directory, base_file
 from graft.utilities.caches import BoundedDict
 from graft.worker.assignment import Assignment, Outcome, Settle
 from graft.worker.hosts.caller import CallerEnvironment
-from graft.worker.hosts.environment import host_environment
+from graft.worker.hosts.environment import host_environment, resolve_user
 from graft.worker.hosts.groups import HostKey
 from graft.worker.hosts.pool import HostedWorker, sharing_of
 from graft.worker.settings import HostSettings
@@ -235,7 +235,6 @@ class PythonEnvironments(Stage):
     ) -> PythonEnvironment:
         from graft.usercode.environments.__main__ import Response
         from graft.usercode.environments.store import DIRECTORY_VARIABLE
-        from graft.worker.hosts.environment import resolve_user
 
         prefixes = ("UV_", "XDG_CACHE_HOME", DIRECTORY_VARIABLE)
         variables = {name: value for name, value in os.environ.items() if name.startswith(prefixes)}

@@ -19,7 +19,7 @@ from graft.api.cancellation import submit_cancel
 from graft.api.handles import AsyncHandle
 from graft.api.interaction import PublishedState, ReplyView, StreamItem, StreamPage, check_after, to_state
 from graft.api.repairs import OnStale, stale_policy
-from graft.api.starts import nonce_of
+from graft.api.starts import Start, StartOutcome, nonce_of
 from graft.errors import UnknownRun, UsageError
 from graft.expressions.dataflow import uses_pickle
 from graft.plan.durations import Duration, check_timeout
@@ -45,7 +45,6 @@ from graft.values.json_data import to_json
 if TYPE_CHECKING:
     from graft.api.logs import LogLine
     from graft.api.runs import EventView
-    from graft.api.starts import Start, StartOutcome
     from graft.programs.exceptions import RunFailed
     from graft.sdk.direct.sending import AwaitedRun
     from graft.sdk.loading import LoadedFlow

@@ -9,13 +9,6 @@ Role = Literal["member", "operator", "author", "viewer"]
 ROLES: frozenset[str] = frozenset(get_args(Role))
 USER_ROLES: tuple[str, ...] = ("operator", "author", "viewer")  # those that an API token or a session can have
 
-ROLE_DESCRIPTIONS: dict[str, str] = {
-    "member": "a cluster member",
-    "operator": "manages members, API tokens, snapshots and backups, and has all author permissions",
-    "author": "starts, stops, repairs and inspects runs",
-    "viewer": "has read-only access",
-}
-
 CALLERS: dict[str, frozenset[str]] = {
     "NOBODY": frozenset(),
     "MEMBERS": frozenset({"member"}),

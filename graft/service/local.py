@@ -28,7 +28,7 @@ from graft.api.interaction import MAX_WAIT_SECONDS
 from graft.api.protocol import OnMemberLost, ignore_lost
 from graft.api.runs import MAX_AWAITED_RUNS
 from graft.api.spilled_values import is_oversized, spill_start
-from graft.api.starts import NONCE_BITS, StartOutcome, check_carried_records
+from graft.api.starts import NONCE_BITS, Start, StartOutcome, check_carried_records
 from graft.api.validation import (
     check_nodes,
     validate_alias,
@@ -77,7 +77,6 @@ if TYPE_CHECKING:
         StepProgress,
         StepResult,
     )
-    from graft.api.starts import Start
     from graft.plan import Plan
     from graft.plan.deployment import DeclaredSchedule, RunRetention
     from graft.service.tokens import TokenOperations

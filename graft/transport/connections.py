@@ -157,3 +157,8 @@ def handshake_error(rejection: bytes | None, alert: str, problems: Sequence[str]
     if not certificate:
         reason += "; it may require TLS and a client certificate"
     return alert_to_error(alert, certificate) or ConnectionResetError(reason)
+
+
+def with_address(address: str, text: str) -> str:
+    """Prefix an error's text with the address, unless it already starts with it."""
+    return text if text.startswith(f"{address}:") else f"{address}: {text}"

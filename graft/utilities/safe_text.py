@@ -38,6 +38,11 @@ def _json_escape(match: re.Match[str]) -> str:
     return "".join(f"\\u{units[at]:02x}{units[at + 1]:02x}" for at in range(0, len(units), 2))
 
 
+def truncate(text: str, columns: int) -> str:
+    """Truncate `text` to `columns` characters with an ellipsis."""
+    return text if len(text) <= columns else text[: max(0, columns - 1)] + "…"
+
+
 def shorten(text: str, limit: int) -> str:
     """Elide the middle of a string longer than `limit`, and escape lone surrogates, which cannot be stored."""
     text = text.encode("utf-8", "backslashreplace").decode()

@@ -43,10 +43,10 @@ from graft.worker.files.artifacts import StepFiles
 from graft.worker.files.large_values import AttemptPayloads
 from graft.worker.heartbeat import MAX_TEXT, MAX_VALUE_BYTES, HeartbeatMonitor, ProgressNote, wall_ms
 from graft.worker.inputs import check_text_input, input_strictness
-from graft.worker.logs.redaction import MASK_TEXT
+from graft.worker.logs.redaction import MASK_TEXT, Redactor
 from graft.worker.logs.store import StepLog
 from graft.worker.logs.tracebacks import user_traceback
-from graft.worker.python.current_step import INIT_LOCK
+from graft.worker.python.current_step import INIT_LOCK, PythonStep
 from graft.worker.results import ALTERED_TEXT, BOM, decode_strictly, encode_result
 from graft.worker.secrets import MASKED, SECRET_HINT
 from graft.worker.spilled_inputs import InputLoader
@@ -55,8 +55,6 @@ from graft.worker.workspace import scratch_to_report
 if TYPE_CHECKING:
     from graft.worker.cache.footprint_recorder import FootprintRecorder
     from graft.worker.files.output_claim import OutputClaim
-    from graft.worker.logs.redaction import Redactor
-    from graft.worker.python.current_step import PythonStep
     from graft.worker.resources import WorkerResources
 
 EMPTY_TABLE: Tree = ("dict",)

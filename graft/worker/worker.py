@@ -88,11 +88,6 @@ class Worker:
     def logs(self) -> LogStore:
         return self._resources.logs
 
-    @property
-    def supervisor_pid(self) -> int | None:
-        """The PID of the process supervisor, or None if it is not running."""
-        return self._resources.supervisor.pid
-
     def start(
         self, assignment: Assignment, settle: Settle, on_progress: Callable[[ProgressNote], None] | None = None
     ) -> None:

@@ -67,6 +67,12 @@ class Bench:
     def logs(self) -> LogStore:
         return self.worker.logs
 
+    @property
+    def supervisor_pid(self) -> int | None:
+        """The PID of the process supervisor, or None if it is not running."""
+        worker = self.worker
+        return (worker._supervisor if isinstance(worker, HostedWorker) else worker._resources.supervisor).pid
+
     def assign(self, action: Any, *, run_no: int = 1, attempt: int = 1, path: str = "step", **node: Any) -> Assignment:
         return Assignment(
             run_id="r1",

@@ -184,7 +184,7 @@ async def test_cancelling_the_worker_from_outside_stops_everything(tmp_path: Pat
 async def test_death_of_the_guardian(bench: Bench, marker: str) -> None:
     pending = await start(bench, DAEMON + GRANDCHILDREN, marker)
     await until(lambda: len(marked(marker)) == 6 and (bench.base / "ready").exists())
-    supervisor = bench.worker.supervisor_pid
+    supervisor = bench.supervisor_pid
     assert supervisor is not None
     os.kill(supervisor, signal.SIGKILL)
     outcome = await pending.wait()
@@ -193,7 +193,7 @@ async def test_death_of_the_guardian(bench: Bench, marker: str) -> None:
     assert outcome.error.type == "lost_member"
     assert await gone(marker) == {}
     assert json.loads((await bench.run("echo again")).value or b"") == "again"
-    assert bench.worker.supervisor_pid != supervisor
+    assert bench.supervisor_pid != supervisor
 
 
 @pytest.mark.release
@@ -203,7 +203,7 @@ async def test_crash_of_both_supervisors(bench: Bench, marker: str) -> None:
     pending = await start(bench, DAEMON + "echo $PPID > parent; mv parent guardian; sleep 300", marker)
     await until((bench.base / "guardian").exists)
     await until((bench.base / "ready").exists)
-    guardians = (bench.worker.supervisor_pid, int((bench.base / "guardian").read_text()))
+    guardians = (bench.supervisor_pid, int((bench.base / "guardian").read_text()))
     for number in (signal.SIGSTOP, signal.SIGKILL):  # so that neither sees the other exit
         for supervisor in guardians:
             assert supervisor is not None

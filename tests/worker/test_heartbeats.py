@@ -307,8 +307,8 @@ async def test_supervisor_crash_loses_a_heartbeating_attempt(tmp_path: Path) -> 
         loop = "touch begun; while echo on >&$GRAFT_HEARTBEAT_FD; do sleep 0.01; done"
         pending = bench.start(bench.assign(RunAction(loop), heartbeat_ms=HOUR_MS))
         await until((tmp_path / "begun").exists)
-        assert worker.supervisor_pid is not None
-        os.kill(worker.supervisor_pid, signal.SIGKILL)
+        assert bench.supervisor_pid is not None
+        os.kill(bench.supervisor_pid, signal.SIGKILL)
         assert (await pending.wait()).status == "lost"
 
 

@@ -352,7 +352,7 @@ async def test_hosts_run_as_the_configured_user_and_group(tmp_path: Path) -> Non
 async def test_death_of_the_guardian(tmp_path: Path) -> None:
     async with hosts(tmp_path, 1) as bench:
         pending = await begun(bench, "nap")
-        supervisor, (host,) = hosted(bench).supervisor_pid, hosted(bench).host_pids
+        supervisor, (host,) = bench.supervisor_pid, hosted(bench).host_pids
         assert supervisor is not None
         os.kill(supervisor, signal.SIGKILL)
         assert (await pending.wait()).status == "lost"

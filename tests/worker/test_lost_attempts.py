@@ -156,7 +156,7 @@ async def test_exited_daemons_are_reaped(bench: Bench, wipe: str) -> None:
             for index in range(10)
         ]
         assert {(await attempt.wait()).status for attempt in pending} == {"succeeded"}
-    supervisor = bench.worker.supervisor_pid
+    supervisor = bench.supervisor_pid
     assert supervisor is not None
     await until(lambda: zombies_of(supervisor) == 0)
 
@@ -239,7 +239,7 @@ def no_files_for(pid: int | None) -> Iterator[None]:
 @pytest.mark.parametrize("stdin", [None, ("const", "x")])
 async def test_step_waits_while_the_supervisor_has_too_many_open_files(bench: Bench, stdin: Any) -> None:
     await bench.run("true")
-    with no_files_for(bench.worker.supervisor_pid):
+    with no_files_for(bench.supervisor_pid):
         pending = bench.start(bench.assign(RunAction("cat; echo y", stdin=stdin)))
         await until(lambda: any(os.strerror(errno.EMFILE) in line for line in bench.log()))
     assert json.loads((await pending.wait()).value or b"") == ("xy" if stdin else "y")
@@ -282,7 +282,7 @@ async def test_unwritable_temporary_directory_is_reported(
 @needs_proc
 async def test_timeout_before_spawn_is_a_shortage(bench: Bench, clock: MockClock) -> None:
     await bench.run("true")
-    with no_files_for(bench.worker.supervisor_pid):
+    with no_files_for(bench.supervisor_pid):
         pending = bench.start(bench.assign(RunAction("true"), timeout_ms=HOUR_MS))
         await until(bench.log)
         await advance(bench, HOUR_SECONDS)

@@ -303,7 +303,7 @@ async def test_service_wide_sigterm_loses_the_attempt(bench: Bench, name: str, c
     pending = start(bench, name, base=str(bench.base))
     await until((bench.base / "runs").exists)
     child = int((bench.base / "runs").read_text())
-    ours = bench.worker.host_pids[0] if isinstance(bench.worker, HostedWorker) else bench.worker.supervisor_pid
+    ours = bench.worker.host_pids[0] if isinstance(bench.worker, HostedWorker) else bench.supervisor_pid
     assert ours is not None
     for pid in (child, ours) if child_first else (ours, child):
         os.kill(pid, signal.SIGTERM)

@@ -13,7 +13,7 @@ from typing import Any
 from graft.expressions.dates import is_date_format
 from graft.expressions.functions import FUNCTIONS
 from graft.expressions.text import spec_problem
-from graft.expressions.trees import CONSTANTS, NODE_FIELDS, WORDS, node_text
+from graft.expressions.trees import CONSTANTS, NODE_FIELDS, WORDS, is_text, node_text
 from graft.plan.quantities import MAX_INT_BITS
 from graft.plan.sim_settings import KEY, StepMeasure, measure_variable
 from graft_dsl.expressions import syntax_errors
@@ -138,10 +138,10 @@ class TreeBuilder:
         for part in parts:
             if part == ("const", ""):
                 continue
-            if _is_text(part) and id(part) not in self.broken and merged and _is_text(merged[-1]):
+            if is_text(part) and id(part) not in self.broken and merged and is_text(merged[-1]):
                 part = self.constant(merged.pop()[1] + part[1], start, end)
             merged.append(part)
-        if all(_is_text(part) for part in merged):
+        if all(is_text(part) for part in merged):
             return self.constant(merged[0][1] if merged else "", start, end)
         return self.record_span(("format", *merged), start, end)
 
@@ -465,10 +465,6 @@ def _names_steps(node: ast.Call) -> bool:
     return not node.keywords and all(
         isinstance(child, ast.Constant) and isinstance(child.value, str) for child in node.args
     )
-
-
-def _is_text(tree: Tree) -> bool:
-    return tree[0] == "const" and isinstance(tree[1], str)
 
 
 def _literal_problem(value: Any) -> str | None:

@@ -7,6 +7,7 @@ from itertools import pairwise
 from xml.sax.saxutils import escape
 
 from graft.plan.actions import ALL_ACTIONS
+from graft.utilities.safe_text import truncate
 from graft_dsl.graphs.layout import HEADER, PAD, Arrow, Drawing, Point, Vertex, lay_out
 from graft_dsl.graphs.model import Box, Graph
 from graft_dsl.graphs.text import SYMBOLS
@@ -45,9 +46,9 @@ def draw_svg(graph: Graph) -> str:
 def measure(box: Box) -> tuple[float, float]:
     """Return the width and height of a box, or of a scope's header."""
     widest = max(
-        text_width(_truncate(box.title, MAX_TITLE), 13) * 1.06 + (22 if box.status else 0),
-        len(_truncate(box.detail, MAX_DETAIL)) * 6.7,
-        text_width(_truncate(box.note, MAX_NOTE), 10),
+        text_width(truncate(box.title, MAX_TITLE), 13) * 1.06 + (22 if box.status else 0),
+        len(truncate(box.detail, MAX_DETAIL)) * 6.7,
+        text_width(truncate(box.note, MAX_NOTE), 10),
     )
     return max(96.0, widest + 30), 60.0 if box.note else 46.0
 
@@ -60,10 +61,6 @@ def text_width(text: str, size: float) -> float:
 
 
 _WIDTHS = {**dict.fromkeys("il.,:;'|!", 0.28), **dict.fromkeys("frtj()[]/ ", 0.36), **dict.fromkeys("mwMW@%…", 0.88)}
-
-
-def _truncate(text: str, limit: int) -> str:
-    return text if len(text) <= limit else text[: limit - 1] + "…"
 
 
 def _text(text: str) -> str:
@@ -107,8 +104,8 @@ def _scope(vertex: Vertex, x: float, y: float) -> Iterator[str]:
     detail = "" if box.kind == "nodes" else box.detail
     symbol = f"{SYMBOLS.get(box.status, '')} " if box.status else ""
     yield (
-        f'<text class="t" x="{left + 12:.1f}" y="{top + 20:.1f}">{_text(symbol + _truncate(box.title, MAX_TITLE))}'
-        f'<tspan class="n" dx="10">{_text(_truncate(detail, MAX_DETAIL))}</tspan></text>'
+        f'<text class="t" x="{left + 12:.1f}" y="{top + 20:.1f}">{_text(symbol + truncate(box.title, MAX_TITLE))}'
+        f'<tspan class="n" dx="10">{_text(truncate(detail, MAX_DETAIL))}</tspan></text>'
     )
     yield from _drawing(inner, left + (vertex.width - inner.width) / 2, top + HEADER)
 
@@ -132,10 +129,10 @@ def _box(vertex: Vertex, x: float, y: float) -> Iterator[str]:
     bar = ALL_ACTIONS[box.kind].color
     bar_height = vertex.height - 16
     yield f'<rect x="{left + 5:.1f}" y="{top + 8:.1f}" width="3.5" height="{bar_height:.1f}" rx="1.75" fill="{bar}"/>'
-    yield f'<text class="t" x="{left + 17:.1f}" y="{top + 20:.1f}">{_text(_truncate(box.title, MAX_TITLE))}</text>'
-    yield f'<text class="d" x="{left + 17:.1f}" y="{top + 36:.1f}">{_text(_truncate(box.detail, MAX_DETAIL))}</text>'
+    yield f'<text class="t" x="{left + 17:.1f}" y="{top + 20:.1f}">{_text(truncate(box.title, MAX_TITLE))}</text>'
+    yield f'<text class="d" x="{left + 17:.1f}" y="{top + 36:.1f}">{_text(truncate(box.detail, MAX_DETAIL))}</text>'
     if box.note:
-        yield f'<text class="n" x="{left + 17:.1f}" y="{top + 51:.1f}">{_text(_truncate(box.note, MAX_NOTE))}</text>'
+        yield f'<text class="n" x="{left + 17:.1f}" y="{top + 51:.1f}">{_text(truncate(box.note, MAX_NOTE))}</text>'
     if box.status:
         yield (
             f'<text x="{left + vertex.width - 16:.1f}" y="{top + 20:.1f}" text-anchor="middle" font-size="13" '
@@ -160,4 +157,4 @@ def _arrow(arrow: Arrow, x: float, y: float) -> Iterator[str]:
     yield f'<path d="{path}" fill="none" stroke="{color}" stroke-width="1.4"{dash} marker-end="url(#{kind})"/>'
     if arrow.edge.label:
         end_x, end_y = points[-1][0]
-        yield f'<text class="e" x="{end_x + 8:.1f}" y="{end_y - 9:.1f}">{_text(_truncate(arrow.edge.label, 24))}</text>'
+        yield f'<text class="e" x="{end_x + 8:.1f}" y="{end_y - 9:.1f}">{_text(truncate(arrow.edge.label, 24))}</text>'

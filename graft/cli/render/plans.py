@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Any
 import attrs
 
 from graft.cli.render.styles import Span
-from graft.formatting import format_value, join_names, truncate
+from graft.formatting import format_value, join_names
 from graft.plan import Plan
 from graft.use_cases.explanations.outline import caught_by, describe_node, stage_numbers, walk
 from graft.use_cases.explanations.plan_diff import PlanChange
-from graft.utilities.safe_text import plain_text
+from graft.utilities.safe_text import plain_text, truncate
 
 if TYPE_CHECKING:
     from graft.use_cases.explanations.cache_forecast import Forecast, StepForecast

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 
 from graft.cli.render.styles import Span, print_lines
 from graft.cli.render.terminal import width
-from graft.formatting import truncate
+from graft.utilities.safe_text import truncate
 
 GAP = "  "
 

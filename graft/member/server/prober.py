@@ -34,6 +34,7 @@ from graft.security.tls import ClientSecurity
 from graft.transport.calls import Caller
 from graft.transport.channel import open_channel
 from graft.transport.compatibility import INCOMPATIBLE, member_conflict
+from graft.transport.connections import with_address
 from graft.transport.proto import graft_pb2 as pb
 
 PROBE_TIMEOUT_SECONDS: Final = 2.0
@@ -552,7 +553,7 @@ class Prober:
                 if isinstance(error, Rejected) and error.reason == REPLACED:
                     replaced.append(error.message)
                 self._forget_peer(address)
-                problems.append(_with_address(address, error.message))
+                problems.append(with_address(address, error.message))
 
         async with trio.open_nursery() as nursery:
             for address in addresses:
@@ -582,7 +583,7 @@ class Prober:
             except (Unreachable, Rejected) as error:
                 if isinstance(error, Unreachable):
                     self._forget_peer(address)
-                failure = _with_address(address, error.message)
+                failure = with_address(address, error.message)
                 continue
             if reply.cluster != decision.cluster:  # its data directory was replaced since the probe
                 failure = f"{address}: its cluster changed from {decision.cluster} to {reply.cluster}"
@@ -590,8 +591,3 @@ class Prober:
             self.identity = evolve(assign_cluster(self.identity, reply.cluster), superseded=tuple(probe.superseded))
             return {member.id: member.address for member in reply.members if member.address}
         return failure
-
-
-def _with_address(address: str, text: str) -> str:
-    """Prefix `text` with the address, unless the transport already has."""
-    return text if text.startswith(f"{address}:") else f"{address}: {text}"

@@ -168,7 +168,7 @@ def topological_order(nodes: tuple[Node, ...]) -> list[Node]:
 def describe_node(node: Node) -> str:
     """Return a short description of a node."""
     from graft.expressions import render
-    from graft.formatting import truncate
+    from graft.utilities.safe_text import truncate
 
     text = " ".join(node.action.summary().removeprefix(f"{node.kind} ").split())
     per_item = "per item" if node.for_each is not None else ""

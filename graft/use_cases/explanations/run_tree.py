@@ -9,7 +9,7 @@ from attrs import evolve
 
 from graft.api.json_records import walk_steps
 from graft.api.runs import RunView, StepView
-from graft.plan import Node
+from graft.plan import Node, Plan
 from graft.plan.calls import is_function
 from graft.plan.types import problems, render_type
 from graft.plan.undo_blocks import undone_path
@@ -144,7 +144,6 @@ def _matches_reason(step: StepView, reason: str) -> bool:
 
 
 if TYPE_CHECKING:
-    from graft.plan import Plan
     from graft_dsl.graphs.model import Called
 
 

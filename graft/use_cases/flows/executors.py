@@ -7,14 +7,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from graft.errors import InvalidConfig, NoQuorum, RunConflict, UnknownRun, UsageError
-from graft.plan import Node
+from graft.plan import Node, Plan
 from graft.plan.placement import EXECUTOR_NAME, external_executors, with_executor
 from graft.plan.pools import CLUSTER_PREFIX, describe_undeclared_pool, has_prefix
 
 if TYPE_CHECKING:
     from graft.api.protocol import Service
     from graft.api.runs import RunView
-    from graft.plan import Plan
 
 EXECUTOR_VARIABLE: Final = "GRAFT_EXECUTOR"
 

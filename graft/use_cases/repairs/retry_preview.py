@@ -19,7 +19,7 @@ from graft.api.protocol import RunReader
 from graft.api.runs import RunView, StepView, is_in_step
 from graft.errors import RunConflict, unknown_step
 from graft.formatting import MAX_LISTED, join_names
-from graft.plan import ACTIONS
+from graft.plan import ACTIONS, Block, Plan
 from graft.plan.actions import SCOPE_KINDS, TASK_KINDS
 from graft.plan.added_nodes import GROUP
 from graft.plan.calls import FUNCTION_NAME, is_async
@@ -40,7 +40,6 @@ from graft.use_cases.repairs.parked import parked_steps
 from graft.use_cases.repairs.rewind_warnings import read_rewind_warnings, rewind_warnings
 
 if TYPE_CHECKING:
-    from graft.plan import Block, Plan
     from graft.plan.records import Layer
     from graft.use_cases.repairs.upgrade_preview import NodeEffect
 

@@ -10,7 +10,6 @@ from graft.api.json_records import walk_steps
 from graft.api.runs import RunView
 from graft.engine.driver.state.answers import check_data, form_answer
 from graft.errors import UsageError
-from graft.formatting import truncate
 from graft.plan import Node
 from graft.plan.actions import WaitAction
 from graft.plan.error_types import InvalidErrorType, canonical_type
@@ -18,6 +17,7 @@ from graft.plan.types import problems, read_json, render_type
 from graft.sim.flow.replay import StepEdit
 from graft.sim.flow.steps import ERRORS
 from graft.use_cases.explanations.outline import plan_path, run_nodes
+from graft.utilities.safe_text import truncate
 from graft.utilities.suggestions import closest
 
 _EDIT: Final = re.compile(r"((?:[^=\[]|\[[^\]]*\])+)=(.*)", re.DOTALL)  # an item key may contain `=`

@@ -22,7 +22,6 @@ import msgspec
 from graft.errors import StorageError, StoreCorrupt
 from graft.formatting import join_names
 from graft.plan.artifacts import (
-    DEFAULT_MODE,
     PERMISSIONS,
     SCRATCH_VARIABLE,
     files_in,
@@ -307,7 +306,7 @@ class StepFiles:
         if self.search is not None:
             chunks = self.search.watch(chunks)
         if self._blobs is not None:
-            mode = file.stat().st_mode if self._attempt.assignment.workspace.records_modes else DEFAULT_MODE
+            mode = file.stat().st_mode
             blob = self._blobs.put(chunks)
             return stored_file(name, blob.size, blob.sha256, mode & PERMISSIONS)
         digest, size = sha256(), 0

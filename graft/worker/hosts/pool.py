@@ -134,11 +134,6 @@ class HostedWorker:
         return self._logs
 
     @property
-    def supervisor_pid(self) -> int | None:
-        """The PID of the process supervisor."""
-        return self._supervisor.pid
-
-    @property
     def _hosts(self) -> list[HostProcess]:
         return [host for group in self._groups.values() for host in group.hosts]
 

@@ -24,12 +24,11 @@ logging.getLogger("httpx2").addFilter(lambda _: not _is_sending.get())
 class HttpClient:
     """A worker's unbounded connection pool. Idle connections expire after 30 s."""
 
-    def __init__(self, transport: httpx2.AsyncBaseTransport | None = None) -> None:
+    def __init__(self) -> None:
         verify = accept_private_cas(httpx2.create_ssl_context())
 
         def new_client(idle: int) -> httpx2.AsyncClient:
             return httpx2.AsyncClient(
-                transport=transport,
                 verify=verify,
                 timeout=httpx2.Timeout(None, connect=CONNECT_SECONDS),
                 limits=httpx2.Limits(max_connections=None, max_keepalive_connections=idle, keepalive_expiry=30.0),

@@ -15,9 +15,9 @@ from graft.api.timestamps import iso
 from graft.cli.render import styles
 from graft.cli.render.table import table
 from graft.cli.render.terminal import Paint, has_color, sanitize, supports_unicode
-from graft.formatting import duration, format_value, pretty_json, truncate
+from graft.formatting import duration, format_value, pretty_json
 from graft.plan import ErrorRecord
-from graft.utilities.safe_text import plain_text
+from graft.utilities.safe_text import plain_text, truncate
 from tests.support.plans import error, plan_of, run_of, step, task
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from itertools import islice, takewhile
+from itertools import batched, takewhile
 from typing import Final
 
 import msgspec
@@ -65,12 +65,12 @@ def expiry_commands(view: StateView, run: Run, histories: Sequence[OldHistory]) 
     """
     count = run.expired_histories + len(histories)
     latest = {history.scope: history for history in histories}
-    for batches in _batched(_EventFilter(view, run, latest).scan()):
+    for batches in batched(_EventFilter(view, run, latest).scan(), BATCH_SIZE, strict=False):
         events = tuple(batch for batch in batches if batch is not None)
         yield ExpirePayloads(run.no, count, events=events)
-    for keys in _batched(_obsolete_keys(view, run.no, histories)):
+    for keys in batched(_obsolete_keys(view, run.no, histories), BATCH_SIZE, strict=False):
         yield ExpirePayloads(run.no, count, values=tuple(key.removeprefix(run_key(run.no)) for key in keys))
-    for answers in _batched(number for history in histories for number in history.answers):
+    for answers in batched((number for history in histories for number in history.answers), BATCH_SIZE, strict=False):
         yield ExpirePayloads(run.no, count, answers=answers)
     yield ExpirePayloads(
         run.no,
@@ -79,11 +79,6 @@ def expiry_commands(view: StateView, run: Run, histories: Sequence[OldHistory]) 
         logs_expired_at=latest[0].deleted_at if 0 in latest else 0,
         is_last=True,
     )
-
-
-def _batched[T](items: Iterator[T]) -> Iterator[tuple[T, ...]]:
-    while batch := tuple(islice(items, BATCH_SIZE)):
-        yield batch
 
 
 def _obsolete_keys(view: StateView, run: int, histories: Sequence[OldHistory]) -> Iterator[bytes]:
