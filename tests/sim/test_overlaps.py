@@ -217,3 +217,11 @@ def test_steps_are_overlapped_unless_they_are_ordered_even_if_they_did_not_meet(
     nodes.later = {{ run = '{INCREMENT}', needs = ['{needs}'] }}
     """
     assert verdict(flow(dedent(nodes))) == expected
+
+
+@pytest.mark.release
+def test_storing_the_result_of_a_command_is_no_point_for_a_pause():
+    """Regression: the simulator paused its own thread there, and hung."""
+    simulator = shell("mkdir -p out; echo $ITEM > out/$ITEM", "output = 'file'\noutput_path = 'out/${ item }'")
+    assert not [access for access in simulator.profile.accesses["work[0]"] if "blobs" in access.name]
+    assert verdict(simulator) == ""

@@ -94,8 +94,9 @@ class TaskThread:
         self._awaited = None
 
     def _pause(self, seconds: float) -> bool:
-        # The requests of a command arrive in the threads of its proxy.
-        if (threading.get_ident() != self._ident and not self._call.is_command) or not self.take_pause():
+        # The requests of a command arrive in the threads of its proxy, but only until it has ended.
+        is_running_command = self._call.is_command and self._result is None
+        if (threading.get_ident() != self._ident and not is_running_command) or not self.take_pause():
             return False
         self.yield_turn(seconds)
         return True
