@@ -13,7 +13,7 @@ awk -F , -v month="$MONTH/" '
 """
 
 
-@flow(timeout="10m")
+@flow(timeout="10m", sim={"params": {"pause": 0.0}})
 def almanac(pause: Annotated[float, Param("seconds that the archive takes for a month", min=0.0, max=60.0)] = 1.0):
     """The warmest day of each of 48 months in Seattle, from an archive that takes its time."""
     months = shell("months", MONTHS, output="lines")

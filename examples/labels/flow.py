@@ -9,7 +9,7 @@ from graft import Param, expression, flow, shell, task, template
 bind = task(sheet.bind)
 
 
-@flow
+@flow(sim={"mock": {"sheet": {"real": False}}})
 def labels(orders: Annotated[str, Param("the orders: a JSON list")] = "orders.json"):
     """Print a label for each order, bind them to one sheet, and check the sheet: files go from step to step."""
     printed = shell(

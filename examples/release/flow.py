@@ -12,7 +12,7 @@ ALARM = {
 }
 
 
-@flow(timeout="10m", on={"failure": ALARM})
+@flow(timeout="10m", on={"failure": ALARM}, sim={"params": {"outage": 0}})
 def release(
     depot: Annotated[str, Param("directory that plays the package index")] = "out/depot",
     outage: Annotated[int, Param("how many uploads the depot refuses before it takes one", min=0)] = 2,

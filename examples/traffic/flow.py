@@ -11,7 +11,7 @@ from graft import Param, flow, fn, task
 record, count, add = task(make_log), task(Count), task(add_up)
 
 
-@flow(timeout="10m")
+@flow(timeout="10m", sim={"params": {"megabytes": 1}})
 def traffic(megabytes: Annotated[int, Param("size of the log", min=1)] = 200):
     """Count what a web server was asked for: one step makes a log of 200 MB, and four others read it."""
     log = record(megabytes)

@@ -20,8 +20,7 @@ def record(megabytes: int, ctx: Context) -> KeptFile:
         for n in range(1_000_000 // LINE_BYTES)
     )
     megabyte = b"".join(line.encode().ljust(LINE_BYTES - 1) + b"\n" for line in lines)
-    log = Path(__file__).parent / "out" / "access.log"
-    log.parent.mkdir(exist_ok=True)
+    log = ctx.scratch / "access.log"
     with open(log, "wb") as file:
         for _ in range(megabytes):
             file.write(megabyte)

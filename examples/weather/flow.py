@@ -11,8 +11,16 @@ by_month, summarise = task(cache="1d")(steps.by_month), task(cache="1d")(steps.s
 
 SERVER = ["python3", "-m", "http.server", "--bind", "127.0.0.1", "--directory", "data"]
 
+# A simulated task can neither listen on a port nor write to an absolute path.
+MOCKS = {
+    "port": {"real": False},
+    "server": {"real": False},
+    "fetch": {"returns": "date,precipitation,temp_max,temp_min\n2012/01/31,1.8,9.4,6.1\n2012/02/01,13.5,8.9,3.3\n"},
+    "report": {"real": False},
+}
 
-@flow(timeout="5m")
+
+@flow(timeout="5m", sim={"mock": MOCKS})
 def weather(file: Annotated[str, Param("which file to fetch from the server")] = "seattle-weather.csv"):
     """Fetch four years of Seattle's weather, check it, sum it up month by month, and draw it."""
     port = free_port(name="port")
