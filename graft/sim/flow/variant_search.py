@@ -459,6 +459,8 @@ class Variants:
         if not self._runs_left or goal.outcome > MAX_ITEMS or self._is_covered(goal, is_observable=is_observable):
             return
         for values in islice(steer(self._scenario, self._inputs, start, goal), min(MAX_TRIES, self._runs_left)):
+            if not self._scenario.probing.allows_probe():
+                return
             self._runs_left -= 1
             if self._try(goal, start, values, is_observable=is_observable):
                 self._failures.pop(goal, None)

@@ -6,7 +6,7 @@ import errno
 import os
 import random
 import sys
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import (
     AbstractAsyncContextManager,
@@ -144,6 +144,7 @@ class RunEnvironment:
         latest: The last call for each `TaskCall.key`.
         sequences: The generated ids that were used up when each call started.
         paused: The threads of the calls that are paused.
+        spent_seconds: The real time that the executions of each command have taken.
         services: The run's use of PostgreSQL and Redis, if the flow declares any.
         memory: The module variables of the tasks, if the trial aims to crash one after its last line.
         overlap: The schedule of the two steps that the trial overlaps, if it does.
@@ -179,6 +180,7 @@ class RunEnvironment:
         self.latest: dict[CallKey, TaskCall] = {}
         self.sequences: dict[TaskCall, Sequences] = {}
         self.paused: list[TaskThread] = []
+        self.spent_seconds = defaultdict[str, float](float)
         self._refusals: dict[CallKey, Refusals] = {}
         self.services = self._open_services()
         self.start_up.start_process()

@@ -52,6 +52,7 @@ SEEDS = range(500)
 EXTRA_SEEDS: Final = 40  # by default with `real`, beyond those that disturb each effect once
 MAX_SHRUNK = 5  # counterexamples to shrink
 CORE_BUDGET_SHARE: Final = 0.75  # the core tier's share of the time budget
+PROBE_BUDGET_SHARE: Final = 0.5  # of what the runs without faults have left, with real tasks
 _HAS_REAL_TASKS: Final = b"_GRAFT_SIM_HAS_REAL_TASKS"  # set for a restart, if only compiling revealed them
 _HASH_SEED: Final = b"PYTHONHASHSEED"
 
@@ -64,7 +65,7 @@ NEEDS_MIGRATION: Final = 75
 
 @frozen
 class SimulationOptions:
-    """The options of a simulation. `budget` is in seconds."""
+    """The options of a simulation. `budget` is in seconds, and counts from the monotonic time `started`."""
 
     seeds: range = SEEDS
     seed: int | None = None
@@ -87,6 +88,7 @@ class SimulationOptions:
     recorded_flags: str = ""  # the flags that select `recorded`, with a leading space
     real: bool = False
     up_to: tuple[str, ...] = ()
+    started: float = Factory(time.monotonic)
 
     def rerun_command(self, flow: str, result: FlowResult) -> str:
         """Return the command that reproduces a run with the same faults."""
@@ -344,10 +346,19 @@ def _simulate_compiled(flow: str, compiled: Compiled, options: SimulationOptions
         baseline = tier.simulator.baseline
         if baseline.findings:  # the flow fails even without faults
             return _report_run(flow, tier, baseline, baseline.findings[:1], reporter)
-    if options.real and options.seeds is SEEDS:
-        seed_count = max(first.simulator.seeds_for_tasks + EXTRA_SEEDS, first.simulator.seeds_for_targets)
-        options = evolve(options, seeds=SEEDS[:seed_count])
+    if first.has_real_tasks and not options.explore:
+        options = _plan_real_sweep(first.simulator, options)
     return _sweep(flow, tiers, options, reporter)
+
+
+def _plan_real_sweep(simulator: FlowSimulator, options: SimulationOptions) -> SimulationOptions:
+    """Find the faults to inject into real tasks, and by default choose enough seeds to try them all."""
+    # A saved seed is a position among the faults, so it needs the complete list.
+    if options.budget is not None and options.save_seeds is None:
+        now = time.monotonic()
+        simulator.scenario.probing.deadline = now + PROBE_BUDGET_SHARE * (options.started + options.budget - now)
+    seed_count = max(simulator.seeds_for_targets, simulator.seeds_for_tasks + EXTRA_SEEDS)
+    return evolve(options, seeds=SEEDS[:seed_count]) if options.real and options.seeds is SEEDS else options
 
 
 def _has_copied_migration(options: SimulationOptions) -> bool:
@@ -439,7 +450,7 @@ def _withdraw(sweep: FlowSweep, failure: SweepFinding, error: NotReproducible) -
 def _run_tiers(tiers: Sequence[TierRuns], options: SimulationOptions, reporter: Reporter) -> None:
     """Run the requested seeds, then rerun the most eventful ones in the next tier."""
     first, saved = tiers[0], [] if options.save_seeds is None else read_seeds(options.save_seeds)
-    start, budget = time.monotonic(), math.inf if options.budget is None else options.budget
+    start, budget = options.started, math.inf if options.budget is None else options.budget
     until = start + budget * (CORE_BUDGET_SHARE if len(tiers) > 1 else 1)
     if options.explore:
         _collect(first, explore(first.simulator, first.sweep.explored, options.jobs), 0, until, reporter)

@@ -25,7 +25,8 @@ def busiest_run(scenario: Scenario, baseline: FlowResult) -> FlowResult:
     """Return a run without faults in which many messages arrive. In the baseline, the last one may come first."""
     if scenario.program is None or not scenario.should_end or not baseline.course.has_lost_wait:
         return baseline
-    runs = (run_trial(scenario, evolve(baseline.trial, seed=seed)) for seed in MESSAGE_SEEDS)
+    seeds = (seed for seed in MESSAGE_SEEDS if scenario.probing.allows_probe())
+    runs = (run_trial(scenario, evolve(baseline.trial, seed=seed)) for seed in seeds)
     finished = (run for run in runs if run.status == baseline.status)
     return max((baseline, *finished), key=lambda run: len(run.course.steps))
 
