@@ -123,8 +123,8 @@ def measure_first(system: System) -> Sample:
 def compare_first(options: argparse.Namespace) -> Iterator[Comparison]:
     costs = take_turns({name: partial(measure_first, SYSTEMS[name]) for name in VERSIONS}, options.rounds)
     bench_tasks.print_table(costs, TITLES)
-    yield Comparison(f"First enqueue, over {PREVIOUS}", costs[FIRST])
-    yield Comparison(f"Import and definition, over {PREVIOUS}", costs[IMPORT])
+    # The first enqueue has no target, because it pays for the imports that the definition defers.
+    yield Comparison(f"Import and definition, over {PREVIOUS}", costs[IMPORT], 3)
     yield Comparison(f"Both together, over {PREVIOUS}", costs[BOTH])
 
 
