@@ -68,7 +68,7 @@ async def test_every_view_has_the_figures_of_a_queue(shop):  # noqa: F811
 
 @pytest.mark.parametrize("is_on_disk", [False, True])
 async def test_a_paused_queue_explains_its_wait_and_reports_no_missing_worker(shop, is_on_disk):  # noqa: F811
-    server = f"--server={shop._address}"
+    server = f"--server={shop.address}"
     await shop.start("r", plan=MAIL)
     assert shop.sample()[metrics.BLOCKED]
     assert "paused the queue mail of shop" in await graft_queue("pause", "mail", "--reason=outage", server)
