@@ -77,6 +77,7 @@ async def test_a_backlog_gets_the_function_defaults_and_options_of_the_next_rele
         assert [await result_of(cluster.client, run) for run in runs] == ["new"] * 3
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("window", [0, 128])
 async def test_a_backlog_gets_the_defaults_and_retries_of_the_next_release(tmp_path, monkeypatch, interface, window):
     monkeypatch.setattr(policy, "WINDOW", window)
@@ -113,6 +114,7 @@ async def extended(to: int, subject: str, sender: str):
     pass
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("function", "name", "problem"),
     [

@@ -87,6 +87,7 @@ async def fail(client, name, **params):
     return run_id
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("name", ["background", "awaited", "parking", "dag"])
 @pytest.mark.parametrize(
     ("error", "has_paid", "calls", "result"),

@@ -311,6 +311,7 @@ def test_a_lost_response_leads_to_the_check(shared):
     assert len(shared.pids("paid")) == 1
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("how", "cause"),
     [

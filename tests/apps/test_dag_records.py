@@ -134,6 +134,7 @@ def events(data, run):
     return trio.run(main)
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_a_renamed_field_parks_the_runs_that_have_set_it(tmp_path):
     data = tmp_path / "data"

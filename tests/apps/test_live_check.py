@@ -199,6 +199,7 @@ def test_a_directory_without_an_owner_is_only_read(data):
     assert {path: path.stat().st_size for path in data.rglob("*")} == files
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("change", "run_ids", "path", "text"),
     [

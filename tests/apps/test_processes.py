@@ -101,6 +101,7 @@ def start_order(project):
     until_sync(lambda: "started" in notes(project))
 
 
+@pytest.mark.release
 def test_a_signal_to_the_worker_and_its_daemon_drains_both(project):
     project.write("shop.py", SHOP.replace("@graft.task", '@graft.task(effect="once")'))
     worker = project.worker("shop:app")
@@ -120,6 +121,7 @@ def test_a_signal_to_the_worker_and_its_daemon_drains_both(project):
     assert notes(project) == ["started", "finished"]
 
 
+@pytest.mark.release
 def test_a_cancellation_without_a_worker_takes_effect_when_one_connects(project):
     project.write("shop.py", SHOP + WAITS)
     worker = project.worker("shop:app")

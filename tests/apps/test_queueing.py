@@ -38,6 +38,7 @@ async def invoice() -> str:
     return await graft.signal("paid")
 
 
+@pytest.mark.release
 async def test_an_urgent_run_and_a_small_tenant_pass_a_backlog(tmp_path):
     sent.clear()
     async with open_standalone(tmp_path) as member, open_workers(app, tmp_path) as workers:

@@ -372,6 +372,7 @@ def test_the_wrong_result_that_has_failed_a_run_is_computed_again(shop, on_error
     assert calls == {"charge": 1, "price": 2}
 
 
+@pytest.mark.release
 def test_a_redo_past_a_cleanup_must_be_forced(shop):
     run, bad, fixed = fail_on_bad_price(shop, cleans_up=True)
     with fixed:

@@ -453,6 +453,7 @@ async def NAME():
 """
 
 
+@pytest.mark.release
 def test_a_retry_keeps_the_results_and_the_keys_of_a_renamed_task(shop):
     with shop.working(PAYING), pytest.raises(graft.RunFailed):
         shop.start("r").result(timeout=120)

@@ -100,6 +100,7 @@ def test_the_status_of_a_directory_without_an_owner_lists_its_apps(abandoned, ca
     assert "no process is serving" in output.out + output.err
 
 
+@pytest.mark.release
 @pytest.mark.slow
 async def test_any_member_lists_the_workers_of_all(tmp_path):
     field = Field(tmp_path, "abc")

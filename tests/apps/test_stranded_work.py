@@ -221,6 +221,7 @@ def test_a_stub_is_a_function_without_an_implementation(tmp_path, keyword, body,
 # The default store
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("is_chosen", [False, True])
 def test_a_worker_reports_creating_a_default_store_and_leaving_runs_in_it(tmp_path, monkeypatch, caplog, is_chosen):
     monkeypatch.chdir(tmp_path)
@@ -369,6 +370,7 @@ def test_a_relay_without_autocommit_deletes_rows_while_callers_write(shared_data
     assert "cannot be relayed" not in caplog.text
 
 
+@pytest.mark.release
 def test_a_silent_relay_is_replaced(shared_data, connect, monkeypatch, caplog):
     monkeypatch.setattr(relay, "SILENT_SECONDS", 0.5)
     monkeypatch.setattr(relay, "WATCH_SECONDS", 0.1)

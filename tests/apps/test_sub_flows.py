@@ -94,6 +94,7 @@ def test_an_async_flow_of_another_app_parks_at_the_call():
         graft.run(intruder)
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_a_plain_async_flow_fails_at_the_call(project):
     code, _, errors = project.graft("run", f"{__file__}:plain", COLUMNS="300")

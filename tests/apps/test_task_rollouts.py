@@ -140,6 +140,7 @@ def test_the_check_warns_if_it_cannot_read_the_outbox(site):
     assert "the starts in the outbox were not checked" in err
 
 
+@pytest.mark.release
 def test_a_hint_names_the_modules_that_the_default_release_does_not_cover(site):
     program = """
         import django

@@ -43,6 +43,7 @@ def test_entering_warns_about_a_network_file_system(app, tmp_path, monkeypatch, 
         assert caplog.text.count("is on a network file system (NFS)") == 1
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_a_step_that_outlasts_the_drain_is_logged(app, caplog):
     flow = app.flow(report)

@@ -224,6 +224,7 @@ def test_a_run_survives_a_release_that_moves_its_flow_and_drops_a_param(shared_d
         assert run.result(DEFAULT_TIMEOUT_SECONDS) == "2 EUR"
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_a_cache_with_an_explicit_key_reuses_results():
     app = graft.App("shop", release="r1")

@@ -246,6 +246,7 @@ async def race(style: str):
     return winners
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("style", ["graft", "anyio", "wait"])
 @ALSO_IN_CI
 async def test_a_race_has_one_winner_and_no_step_outlives_its_flow(site, eviction, style):

@@ -227,6 +227,7 @@ async def test_undo_steps_and_handled_failures_expire(local):
     assert not rows(local)[records.DROPPED]
 
 
+@pytest.mark.release
 async def test_payloads_expire_on_time_or_when_the_store_is_nearly_full(local, monkeypatch):
     monkeypatch.setattr(payload_expiry, "INTERVAL_SECONDS", 0)
     monkeypatch.setattr(payload_expiry, "GRACE_MS", 0)

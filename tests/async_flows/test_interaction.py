@@ -286,6 +286,7 @@ async def ledger():
         await request.reply([request.data, len(handled)])
 
 
+@pytest.mark.release
 @pytest.mark.slow
 async def test_500_concurrent_requests_with_duplicates_survive_a_leader_kill(tmp_path, monkeypatch, steady_clock):
     replies = []

@@ -53,6 +53,7 @@ async def received(local):
     return await local.result()
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("is_nested", [False, True])
 @pytest.mark.parametrize(
     ("line", "cents"),

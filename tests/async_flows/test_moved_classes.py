@@ -98,6 +98,7 @@ def move(project):
     project.write("billing.py", CLASSES)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("kind", CHECKS)
 async def test_a_moved_class_is_refused_until_its_old_name_is_an_alias(local, project, kind):
     check, name = CHECKS[kind]

@@ -447,6 +447,7 @@ async def banks():
     await echo("end")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("catcher", [catches_failures, catches_refusals, banks])
 async def test_a_flow_catches_the_exceptions_of_the_library(local, eviction, monkeypatch, catcher):
     monkeypatch.setattr(answers, "MAX_BUFFERED", 2)

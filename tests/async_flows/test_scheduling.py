@@ -83,6 +83,7 @@ async def overtaken(outer: str, inner: str, inner_seconds: int, outer_seconds: i
         return "deadline"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("inner_seconds", "outer_seconds"), [(1, 2), (2, 1)], ids=["inner", "outer"])
 @pytest.mark.parametrize(
     ("outer", "inner"),

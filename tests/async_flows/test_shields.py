@@ -121,6 +121,7 @@ async def test_a_shield_holds_against_a_scope(local, styles):
     assert probe.calls == FINISHED
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("styles", "status"),
     [
@@ -248,6 +249,7 @@ async def cancels_itself(style: str):
 NEEDS_GROUP_CANCEL = pytest.mark.skipif(not hasattr(asyncio.TaskGroup, "cancel"), reason="needs Python 3.15")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("style", "result"),
     [

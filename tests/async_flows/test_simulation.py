@@ -62,6 +62,7 @@ BUGS = {
 }
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("name", BUGS)
 def test_a_bug_is_found_with_its_line_and_its_fix(name):
     report = finding_of(name)
@@ -69,6 +70,7 @@ def test_a_bug_is_found_with_its_line_and_its_fix(name):
         assert expected.replace("LINE", marked_line(name)) in report
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("name", ["branches_on_random", "counts_in_a_global"])
 def test_a_finding_is_the_same_in_every_simulation(name):
     assert finding_of(name) == finding_of(name)
@@ -79,6 +81,7 @@ def test_the_full_tier_replays_too(name):
     assert f"`datetime.now()` at {marked_line('passes_now')}" in finding_of(name, tier="full")
 
 
+@pytest.mark.release
 def test_an_injected_error_reaches_an_except_clause():
     assert "len(world.payments.charges) = 2" in finding_of("retries_a_charge", faults=["step_error"])
 

@@ -207,6 +207,7 @@ def test_a_run_on_three_members_keeps_its_code_until_it_is_repaired(sh, cluster)
     assert all(Path(directory).parent.name.startswith("shared-") for directory in result["directories"])
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_deployments_schedules_and_triggers_on_three_members(sh, cluster):
     for name in ("quick", "follower"):
@@ -305,6 +306,7 @@ def test_a_run_and_its_upgrade_use_their_declared_environments(tmp_path):
     assert project.seen() == "12"
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_a_secret_file_is_relative_to_the_flow_but_never_read_from_a_bundle(sh):
     (sh.project / "token.txt").write_text("confidential")
@@ -375,6 +377,7 @@ async def in_a_test():
         return error.args, await quote(await signal("amount"))
 
 
+@pytest.mark.release
 def test_a_flow_of_a_test_module_travels_by_value(sh, monkeypatch):
     monkeypatch.chdir(sh.home)
     monkeypatch.setattr("graft.use_cases.flows.flow_objects.base_of", lambda _: sh.home)

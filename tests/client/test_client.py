@@ -313,6 +313,7 @@ async def test_a_step_without_a_name_is_not_the_whole_run(client: Client, engine
     assert engine.status(run_id) == "running"
 
 
+@pytest.mark.release
 @pytest.mark.slow
 async def test_the_client_survives_cancellation_at_any_point(client: Client) -> None:
     run_id = await client.start(TINY)

@@ -199,6 +199,7 @@ async def test_probes_of_a_real_server():
         assert result != routing.UNROUTED
 
 
+@pytest.mark.release
 @pytest.mark.slow
 async def test_clients_of_a_cluster_across_regions(tmp_path):
     async with open_regions(tmp_path, {"east": "ab", "west": "c"}) as regions:

@@ -14,6 +14,7 @@ outputs.image = "${ push.out }"
 """
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_an_old_run_is_found_by_its_id_and_reused(program_of, tmp_path):
     def run(program, *arguments):

@@ -174,6 +174,7 @@ def test_a_dag_finishes(program_of, project, flow, expected):
     assert marks(project) == expected
 
 
+@pytest.mark.release
 def test_an_async_run_calls_such_sub_flows_afterwards(program_of, project):
     run(project, program_of(V0_9_0), "run", "shop.py:caller", "--id", "old", code=3)
     run(project, graft_command(), "reject", "old/gate", code=1)
@@ -191,12 +192,14 @@ def test_a_new_async_run_parks_at_such_a_sub_flow_and_undoes_nothing(project):
     assert marks(project) == set()
 
 
+@pytest.mark.release
 def test_a_stored_deployment_starts_runs_under_the_new_rules(program_of, project):
     run(project, program_of(V0_9_0), "deploy", "sub.toml")
     run(project, graft_command(), "run", "sub")
     assert marks(project) == {"GR227"}
 
 
+@pytest.mark.release
 def test_the_runs_of_an_app_wait_for_a_release_that_compiles(program_of, project):
     old_python = program_of(V0_9_0)[: program_of(V0_9_0).index(sys.executable) + 1]
     run(project, old_python, "service.py", "start")

@@ -93,6 +93,7 @@ async def main():
 """
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_a_run_continues_past_an_unused_secret_in_a_pickle(graft, program_of, monkeypatch):
     monkeypatch.setenv("TOKEN", "correct horse")
@@ -103,6 +104,7 @@ def test_a_run_continues_past_an_unused_secret_in_a_pickle(graft, program_of, mo
     assert json.loads(graft("signal", "r", "go").out) == {"result": "db"}
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_a_preview_leaves_the_data_to_the_previous_release(graft, previous):
     FLOW.write_text("nodes.a = { run = 'test -e ready' }")

@@ -142,6 +142,7 @@ async def test_no_run_is_lost_or_repeated_during_a_rolling_upgrade(ending, previ
         assert not [member for member in "abc" if "Traceback" in fleet.log(member)]
 
 
+@pytest.mark.release
 @pytest.mark.slow
 async def test_a_cluster_that_was_never_finalized_works_after_the_step_that_it_is_told(previous, tmp_path):
     unpack_fixture(UNSUPPORTED, tmp_path)

@@ -81,6 +81,7 @@ def test_a_rerun_from_a_committed_step_must_be_forced(run, tmp_path, capfd, exec
     assert run("retry", "r", "--from", "charge", "--force") == (0, [30])
 
 
+@pytest.mark.release
 def test_a_rerun_from_a_committed_step_that_was_undone_needs_no_force(run, tmp_path):
     (tmp_path / "orders.py").write_text(FLOW % "thread" + "    raise ValueError\n")
     (tmp_path / "receipt.template").touch()

@@ -58,6 +58,7 @@ KINDS = [
 ]
 
 
+@pytest.mark.release
 @only("sqlite3", "psycopg")
 @pytest.mark.parametrize("command", KINDS)
 def test_a_write_to_a_database_is_refused(bank, command):
@@ -82,6 +83,7 @@ def test_other_warnings_of_a_worker_are_tips():
     assert "nothing awaits it" in output
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("command", KINDS[:2])
 def test_a_denied_write_to_a_file_calls_for_a_task(command):
     write_flow(WRITE_FILE)

@@ -408,6 +408,7 @@ def test_prune_keeps_recent_records_and_unknown_outcomes(bank):
     assert sorted(bank.query("SELECT step_key FROM graft_transactions")) == [("recent",), ("unknown",)]
 
 
+@pytest.mark.release
 def test_no_library_is_imported():
     code = "import sys, graft.database; print(sorted({'psycopg', 'sqlalchemy', 'sqlite3'} & set(sys.modules)))"
     assert subprocess.run([sys.executable, "-c", code], capture_output=True, text=True).stdout == "[]\n"

@@ -70,6 +70,7 @@ def calls(text: str) -> int:
     return counted
 
 
+@pytest.mark.matrix
 @pytest.mark.slow
 @pytest.mark.parametrize("name", FILES)
 @sizes("unit", 125, 500)

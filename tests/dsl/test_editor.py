@@ -125,6 +125,7 @@ def test_completion_is_not_offered(more: str, label: str) -> None:
     assert label not in typed(more)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("path", FLOWS, ids=str)
 @pytest.mark.slow
 def test_node_rename_round_trips(path: Path) -> None:

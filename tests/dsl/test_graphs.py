@@ -179,6 +179,7 @@ def test_layouts_have_no_overlaps_and_arrows_go_down(text: str) -> None:
     ElementTree.fromstring(render_graph(plan, "svg"))
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_exponential_includes_are_truncated(tmp_path_factory: pytest.TempPathFactory) -> None:
     directory = tmp_path_factory.mktemp("flows")

@@ -275,6 +275,7 @@ def differences(hint, seed, count):
     return wrong, right
 
 
+@pytest.mark.matrix
 @pytest.mark.filterwarnings("ignore:Bitwise inversion:DeprecationWarning")  # `~True` in the oracle, since Python 3.12
 @pytest.mark.parametrize("hint", VALUES, ids=lambda hint: hint.__name__ if type(hint) is type else str(hint))
 @sizes("count", 32, 80)
@@ -304,6 +305,7 @@ DATE_READS = [
 ]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("start", DATES, ids=str)
 def test_generated_date_expressions_agree_with_python(start):
     rng, right = random.Random(str(start)), 0

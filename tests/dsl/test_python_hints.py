@@ -202,6 +202,7 @@ HINTS = [  # the code, a part of its hint, the flow, and its result
 ]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("code", "hint", "body", "result"), HINTS, ids=[case[0] for case in HINTS])
 def test_following_the_hint_gives_the_intended_result(tmp_path, code, hint, body, result):
     (diagnostic,) = diagnostics_of(write_flow(tmp_path, EDIT.sub(r"\1", body), head=HEAD, params=PARAMS))

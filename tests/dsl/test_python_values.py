@@ -42,6 +42,7 @@ def written(directory: Path, params: str, body: str) -> str:
     return str(path)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("params", "given", "expected"),
     [

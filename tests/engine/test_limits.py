@@ -111,6 +111,7 @@ def test_exhausted_pool_does_not_block_other_steps() -> None:
 # Rate limits
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_rate_limit_holds_across_failover_and_restart() -> None:
     """A rate of 50/s holds within 2% over a minute, including the initial one-second burst."""

@@ -20,6 +20,7 @@ for items in (["mug", "anvil", "kettle"], ["mug"]):
 """
 
 
+@pytest.mark.release
 def test_a_flow_gets_a_new_cart_after_each_checkout(tmp_path):
     shutil.copytree(EXAMPLES / "cart", tmp_path, dirs_exist_ok=True)
     assert python(tmp_path, "-c", REORDERS).splitlines() == ["paid 4289", "paid 799"]
@@ -56,6 +57,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.release
 def test_a_flow_sends_events_and_an_idle_digest_ends_without_losing_any(tmp_path):
     shutil.copy(EXAMPLES / "batching/comment.py", tmp_path)
     source = (EXAMPLES / "batching/batching.py").read_text()

@@ -130,6 +130,7 @@ def test_weather_reports_the_invalid_line(examples: Examples) -> None:
     assert "line 101: expected 2012-04-09, got 2012-04-10" in done.stderr
 
 
+@pytest.mark.release
 def test_almanac(examples: Examples) -> None:
     assert examples.run("almanac", "--pause", "0") == {"months": 48, "hottest": [35.6, "2014/08/11"]}
 
@@ -212,6 +213,7 @@ def test_orders(examples: Examples) -> None:
     assert (out / "back-orders").read_text() == "ord_1004: OutOfStock: Desk lamp: 2 wanted\n"
 
 
+@pytest.mark.release
 def test_refund(examples: Examples) -> None:
     assert examples.run("refund", "--cents", "900") == {"cents": 900, "approved": "the rules"}
     examples.run("refund", "--id", "large", code=3)

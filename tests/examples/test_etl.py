@@ -54,6 +54,7 @@ class Project:
         assert (calls - expected).total() <= repeats
 
 
+@pytest.mark.release
 def test_etl_survives_a_crash(installed, tmp_path):
     project = Project(tmp_path)
     options = {"cwd": project.directory, "env": os.environ | {"GRAFT_DATA": str(tmp_path / "data")}}

@@ -10,6 +10,7 @@ pytestmark = pytest.mark.slow
 EXAMPLE = Path(__file__).parents[2] / "examples/expenses"
 
 
+@pytest.mark.release
 def test_an_approved_claim_is_paid_and_a_rejected_one_is_released(tmp_path):
     shutil.copy(EXAMPLE / "claims.py", tmp_path)
     for name in ("ada", "bob"):

@@ -53,6 +53,7 @@ def test_all_tasks_run_and_survive_every_crash(flow, tmp_path, monkeypatch):
     assert all(count["tried"] == count["of"] for count in coverage["task_faults"].values())
 
 
+@pytest.mark.release
 def test_a_digest_is_sent_once_after_a_crash_and_needs_no_idle_param(tmp_path):
     options = ("--seed=0", "--only=send_digest:crash@end", "--members=1")
     coverage = simulate("batching/batching.py:digest", tmp_path, *options)

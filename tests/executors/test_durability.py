@@ -63,6 +63,7 @@ def run_into_outage(project, flow):
     project.configure()
 
 
+@pytest.mark.release
 def test_late_outcome_counts_and_a_restored_backup_does_not_repeat_it(project):
     run_into_outage(project, HELD + 'check.run = "false"')
     assert "connection refused" in project.graft("explain", "r")

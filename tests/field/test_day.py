@@ -23,6 +23,7 @@ def test_project_defines_the_whole_day(name):
     assert {step for action in project.actions.values() for step in action.affects} <= set(project.commands)
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_planted_wrong_result_and_needless_miss_are_found(tmp_path, monkeypatch):
     monkeypatch.setattr("tests.field.day.ACTIONS", ["edit-data"])

@@ -68,6 +68,7 @@ def test_a_reading_returns_one_value_or_one_per_label():
     assert "calls" not in MemberCollector(measure(readings, "")).render()
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_the_embedded_engine_and_the_simulator_do_not_import_prometheus_client():
     modules = "graft.member.embedded.engine, graft.service.status, graft.sim.flow.process, graft.sim.full.process"

@@ -63,6 +63,7 @@ async def ask(waits: bool = False):
     return result.output
 
 
+@pytest.mark.release
 async def test_a_release_may_edit_the_prompt(local, releases):
     agent = scripted(("pay", {"item": "mug"}), ("pay", {"item": "plate"}), tool_options={"effect": "once"})
 
@@ -80,6 +81,7 @@ async def test_a_release_may_edit_the_prompt(local, releases):
     assert sorted(probe.calls) == ["model 1", "model 2", "mug", "plate"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("held", ["model 1", "slow", "model 2", None])
 async def test_a_crash_repeats_only_the_interrupted_call(site, held):
     agent = scripted(("price", {"item": "slow"}), ("price", {"item": "mug"}))

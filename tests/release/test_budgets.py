@@ -34,6 +34,7 @@ def test_seed_sweep_runs_the_short_size(no_time, capsys):
     assert capsys.readouterr().out == "ran seeds 12:15, out of time for 15:20\n"
 
 
+@pytest.mark.release
 def test_property_test_runs_the_first_of_its_usual_examples(no_time, capsys):
     examples = []
 

@@ -59,6 +59,7 @@ def project(tmp_path, monkeypatch, capsys):
     return Project(tmp_path, capsys)
 
 
+@pytest.mark.release
 def test_rerun_collects_only_the_files_that_are_not_done(project, monkeypatch):
     monkeypatch.setenv("PYTEST_ADDOPTS", "-k test_it")
     project.write_tests(

@@ -34,6 +34,7 @@ def main():
 WAIT = 'graft = 1\nname = "wait"\n[nodes.wait]\nrun = "touch started; sleep 600"\n'
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("variables", [{}, {"PYTHONUNBUFFERED": "1", "PYTHONPATH": "extra"}])
 def test_a_task_sees_the_same_process_state(tmp_path, variables):
     (tmp_path / "probe.py").write_text(PROBE)

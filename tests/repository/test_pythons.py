@@ -70,6 +70,7 @@ def test_run(tmp_path: Path) -> None:
     run(tmp_path)
 
 
+@pytest.mark.release
 async def test_two_processes_in_one_directory(tmp_path: Path) -> None:
     with Program("run", "flow.toml", "--until", "go", cwd=tmp_path) as first:
         await until((tmp_path / "begun").exists)
@@ -87,6 +88,7 @@ async def test_serve(tmp_path: Path) -> None:
     assert view.outputs == OUTPUTS
 
 
+@pytest.mark.release
 async def test_dev(tmp_path: Path) -> None:
     with Program("dev", cwd=tmp_path) as dev:
         await until((tmp_path / ".graft-dev" / "leader.pid").exists, 2 * DEFAULT_TIMEOUT_SECONDS)

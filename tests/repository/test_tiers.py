@@ -52,3 +52,19 @@ def test_a_selection_is_not_limited_to_the_quick_tier(selection):
 def test_each_real_start_names_a_test(kind):
     file, *_, name = tiers.REAL_STARTS[kind].split("::")
     assert f"def {name}(" in (ROOT / file).read_text()
+
+
+def test_ci_runs_only_the_first_case_of_a_matrix():
+    def case(name, *markers):
+        markers = {"matrix", *markers}
+        return SimpleNamespace(
+            nodeid=name,
+            path=ROOT / "test.py",
+            markers=markers,
+            add_marker=markers.add,
+            get_closest_marker=markers.__contains__,
+        )
+
+    cases = [case("a[full]", "release"), case("a[1]"), case("a[2]"), case("b[1]")]
+    tiers.pytest_collection_modifyitems(cases)
+    assert [case.nodeid for case in cases if "release" not in case.markers] == ["a[1]", "b[1]"]

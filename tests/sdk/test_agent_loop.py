@@ -46,6 +46,7 @@ def server():
         server.shutdown()
 
 
+@pytest.mark.release
 def test_a_long_history_survives_failures_and_is_undone(agents, server):
     port, calls = server.server_address[1], server.calls
     run = graft.start(agents.agent, {"port": port})

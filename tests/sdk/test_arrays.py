@@ -83,6 +83,7 @@ def test_commands_read_the_items_up_to_a_limit(data):
         graft.run(echoed, {"stop": MAX_ARRAY_ITEMS + 1}, data=data)
 
 
+@pytest.mark.release
 def test_only_mapped_arrays_list_their_items():
     encoder = Encoder(None)
     stored = encoder.list_items(encoder.encode([np.arange(2), np.arange(2)]), [(-1,)])

@@ -103,6 +103,7 @@ def project(tmp_path, monkeypatch):
     graft.shutdown()
 
 
+@pytest.mark.release
 def test_a_command_with_another_data_directory_refuses_every_call(project):
     code, out, err = graft_process("run", "nested_flows.py:everywhere", "--data", "../elsewhere", cwd=project)
     assert code == 0, err

@@ -92,6 +92,7 @@ def test_a_start_needs_no_process_no_temporary_directory_and_one_trace(server, m
     assert list(map(signal.getsignal, signal.valid_signals())) == handlers
 
 
+@pytest.mark.release
 def test_a_fork_and_its_parent_both_keep_calling(server, tmp_path):
     (tmp_path / "web.py").write_text(FORKING)
     command = [sys.executable, "-Wignore::DeprecationWarning", "web.py", server]

@@ -597,6 +597,7 @@ for fork in (os.fork, ctypes.PyDLL(None).fork):  # uWSGI calls the second, which
 """
 
 
+@pytest.mark.release
 def test_a_fork_opens_its_own_connection_and_an_enqueue_imports_no_grpc(member, tmp_path):
     (tmp_path / "web.py").write_text(FORKS)
     command = [sys.executable, "-Werror", "web.py", member.address]

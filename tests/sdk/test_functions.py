@@ -50,6 +50,7 @@ def test_a_failure_carries_the_traceback_and_can_be_retried(flows):
     Path("fixed").unlink()
 
 
+@pytest.mark.release
 def test_retry_uses_a_redefined_task(flows):
     def version(divisor):
         @graft.task
@@ -122,6 +123,7 @@ def test_retry_with_a_redefined_task_continues_another_parked_step(flows):
     assert run.result() == 6
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_bad_calls(flows):
     graft.run(flows.inverse, {"number": 2}, id="taken")
@@ -181,6 +183,7 @@ def test_handle(flows):
             run.result()
 
 
+@pytest.mark.release
 def test_concurrent_callers(flows):
     async def gather():
         return await asyncio.gather(*(graft.arun(flows.inverse, {"number": number}) for number in numbers))
@@ -215,6 +218,7 @@ def test_each_run_gets_the_current_environment(flows, monkeypatch, tmp_path):
     waiting.cancel()
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_namespace_keyword_overrides_the_environment(flows, monkeypatch, tmp_path):
     monkeypatch.setenv("GRAFT_NAMESPACE", "red")
@@ -233,6 +237,7 @@ def test_different_directories_of_steps_are_reported_once(flows, capsys, tmp_pat
     assert capsys.readouterr().err.count(f"call `os.chdir({str(tmp_path)!r})` before starting the run") == 1
 
 
+@pytest.mark.release
 def test_different_directories_are_checked_for_each_flow(flows, capsys, tmp_path):
     (tmp_path / "mixed.toml").write_text("graft = 1\nnodes.task.python = 'os:getcwd'\nnodes.command.run = 'true'")
     graft.run(flows.inverse, {"number": 2}, data=tmp_path / "data")

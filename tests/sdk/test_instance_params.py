@@ -100,6 +100,7 @@ def received(annotation, value, directory):
     return convert_typed(annotation, stored["given"], Decoder(), None)
 
 
+@pytest.mark.release
 @settings(max_examples=150, deadline=None, phases=[Phase.generate], report_multiple_bugs=False)
 @given(TYPED_VALUES | VALIDATED_VALUES)
 def test_params_arrive_as_in_a_function_call(tmp_path_factory, typed):

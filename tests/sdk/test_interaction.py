@@ -56,6 +56,7 @@ def chat(tmp_path, monkeypatch):
     graft.shutdown()
 
 
+@pytest.mark.release
 def test_a_conversation_continues_in_another_engine(chat):
     for _ in range(2):
         assert graft.request_with_start(chat, "say", "hello there", id="c", request_id="first") == {"words": 2}

@@ -34,6 +34,7 @@ def lose_reply(flows, monkeypatch):
             if not lost:  # A call can also be lost for real, before its effect, if an idle engine exits.
                 return submit(location, request, lose)
             until_sync(is_over)
+            monkeypatch.setattr(engines, "submit", submit)  # After a later call, `is_over` need not hold.
             return submit(location, request, deliver)
 
         monkeypatch.setattr(engines, "submit", submit_and_lose)
@@ -76,6 +77,7 @@ def test_a_finished_run_is_retried_once(lose_reply, name, first_error, later_err
     assert count_attempts(name) == 2
 
 
+@pytest.mark.release
 def test_a_parked_step_is_retried_once(lose_reply):
     flow = logging_flow("parked", "bad", retry=graft.Retry(attempts=1, then="pause"))
     run = graft.start(flow)
@@ -109,6 +111,7 @@ def test_a_parked_async_flow_is_retried_once(lose_reply):
     run.cancel()
 
 
+@pytest.mark.release
 def test_a_cancellation_is_not_its_own_conflict(lose_reply, flows):
     run = graft.start(flows.reviewed)
     lose_reply(lambda: run.status() == "cancelled")

@@ -66,6 +66,7 @@ def test_listing_the_names_imports_none_of_them():
     assert set(modules) == {"graft", "graft.stored_names", "graft.version"}
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_the_example_in_the_docstring_runs(tmp_path):
     example = re.search(r"::\n\n(.*?)\n\n(?=\S)", graft.__doc__, re.DOTALL)[1]

@@ -92,6 +92,7 @@ def project(tmp_path, monkeypatch):
     until_sync(lambda: not has_owner(str(tmp_path / "data")))
 
 
+@pytest.mark.release
 def test_a_message_reaches_a_run_of_an_earlier_version():
     def say(flow="chat", **params):
         return graft.request_with_start(f"chats.py:{flow}", "say", id="r", params=params)

@@ -71,6 +71,7 @@ def global_names(code: CodeType) -> Iterator[str]:
             yield from global_names(constant)
 
 
+@pytest.mark.matrix
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "bug", release_unless(OFTEN, lambda bug: bug.name not in LONG_SEARCHES), ids=lambda bug: f"{bug.name}-{bug.title}"

@@ -64,6 +64,7 @@ def cases(names, *in_ci):
     return [pytest.param(name, marks=() if name in in_ci else pytest.mark.release) for name in names]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("name", cases(FAULTY, "empty", "lock"))
 def test_a_finding_names_the_change_and_the_fix(name):
     command, text, fix = FAULTY[name]

@@ -21,6 +21,7 @@ def written(tmp_path: Path, text: str) -> FlowSimulator:
     return FlowSimulator.of(compiled.plan, compiled.simulation)
 
 
+@pytest.mark.release
 def test_crashes_cover_every_point_including_recovery(tmp_path: Path) -> None:
     sim = written(tmp_path, "[nodes.a]\nrun = 'a'\n[sim]\nmembers = 2\nfaults = ['crash']")
     covered: dict[str, Coverage] = {}

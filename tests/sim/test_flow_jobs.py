@@ -35,6 +35,7 @@ def sweep(tmp_path):
     return sweep
 
 
+@pytest.mark.release
 def test_jobs_run_exactly_once_despite_handovers_and_outages(sweep):
     results, trace = sweep("crash", "outage", "freeze", "executor_outage")
     assert {(result.status, result.repeated, result.helped) for result in results} == {("succeeded", (), ())}
@@ -42,6 +43,7 @@ def test_jobs_run_exactly_once_despite_handovers_and_outages(sweep):
     assert "is uncertain" in trace
 
 
+@pytest.mark.release
 def test_a_preempted_job_is_retried_unless_it_is_once(sweep):
     results, trace = sweep("preemption")
     assert "fails: executor.preempted" in trace

@@ -82,6 +82,7 @@ def test_the_gallery_is_complete() -> None:
     assert {name for name in FAULTY if f"\n| `{name}` | " not in readme} == set()
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("name", release_unless(FAULTY, lambda name: name != "narrow-pool"))
 def test_gallery_bug_is_found_and_shrunk(name: str) -> None:
     sim = simulator(GALLERY / f"{name}.toml")
@@ -94,6 +95,7 @@ def test_gallery_bug_is_found_and_shrunk(name: str) -> None:
     assert (again.findings, again.trace_hash) == (small.findings, small.trace_hash)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("name", FAULTY)
 @sizes("seeds", 3, 15)
 def test_fixed_flow_has_no_findings(name: str, seeds: int) -> None:
@@ -103,6 +105,7 @@ def test_fixed_flow_has_no_findings(name: str, seeds: int) -> None:
     assert [(result.trial.seed, result.findings) for result in results] == []
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("text", "rule"),
     [
@@ -123,6 +126,7 @@ def test_common_bugs_are_found_without_declared_invariants(tmp_path: Path, text:
     assert any(finding.rule == rule for result in results for finding in result.findings)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("deadline", ["", "timeout = '5s'"])
 def test_unlimited_retries_end_with_the_fault_or_the_deadline(tmp_path: Path, deadline: str) -> None:
     text = f"{deadline}\n[nodes.a]\nrun = 'a'\nretry = {{ attempts = 'unlimited' }}"
@@ -160,6 +164,7 @@ def test_timers_fire_on_time_after_a_time_skip(tmp_path: Path) -> None:
     assert rang == [10_000_000, 10_100_000]
 
 
+@pytest.mark.release
 def test_members_converge_under_faults(tmp_path: Path) -> None:
     text = "[nodes.list]\nvalue = [1, 2, 3]\n[nodes.pack]\nfor_each = '${ list.out }'\nrun = 'pack'\nretry = {}"
     sim = written(tmp_path, text)
@@ -208,6 +213,7 @@ def test_members_with_different_states_are_found(tmp_path: Path, monkeypatch: py
     assert "diverged after entry" in finding.text
 
 
+@pytest.mark.release
 def test_states_are_hashed_rarely_but_compared_at_the_end(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     sim = written(tmp_path, "[nodes.a]\nrun = 'a'\nrepeat = { until = 'index == 80', max = 100 }\n[sim]\nmembers = 3")
     trial = sim.baseline.trial

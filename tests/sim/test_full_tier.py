@@ -172,6 +172,7 @@ def test_crash_during_a_write_does_not_wait_for_the_disk() -> None:
     assert FlowWorld(sim.scenario, draw_trial(5026, sim.profile, ("torn_write", "slow_disk"))).simulate().findings == ()
 
 
+@pytest.mark.release
 def test_rejected_result_references_no_files() -> None:
     """Regression: a late result from a superseded attempt referenced deleted files."""
     hello = with_checks(TestedFlow.of(GALLERY.parent / "hello", 3, (), "full"))

@@ -22,6 +22,7 @@ def project(tmp_path, monkeypatch):
         Path("inbox", name).write_text("1\n")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("body", "problem"),
     [
@@ -47,6 +48,7 @@ def test_a_harmful_retry_is_described(body, problem):
     assert problem in findings(real_flow(body))
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "body",
     [

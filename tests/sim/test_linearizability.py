@@ -133,6 +133,7 @@ def _small_histories(draw: st.DrawFn) -> list[Operation]:
     return history
 
 
+@pytest.mark.release
 @pytest.mark.slow
 @settings(max_examples=400, deadline=None)
 @given(_small_histories())

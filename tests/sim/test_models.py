@@ -116,6 +116,7 @@ def written(tmp_path: Path, text: str, tier: str = CORE) -> FlowSimulator:
     return FlowSimulator.of(compiled.plan, compiled.simulation, make_tier(tier))
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("tier", "seeds"), [("core", 100), pytest.param("full", 5, marks=pytest.mark.slow)])
 def test_double_payment_is_found_but_idempotent_retry_is_allowed(tmp_path: Path, tier: str, seeds: int) -> None:
     sim = written(tmp_path, SECOND_BANK, tier)

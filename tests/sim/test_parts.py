@@ -31,6 +31,7 @@ def test_simultaneous_events_keep_their_order() -> None:
     assert not heap.step()
 
 
+@pytest.mark.release
 @example(offset=-1009, drift=-1, now=0, wait=0)
 @given(st.integers(-(10**9), 10**9), st.integers(-200_000, 200_000), st.integers(0, 10**9), st.integers(0, 10**7))
 def test_timer_follows_the_local_clock(offset: int, drift: int, now: int, wait: int) -> None:

@@ -149,6 +149,7 @@ def test_the_ca_is_blamed_only_if_a_route_would_answer(simulator_for, host, help
     assert help in gap.hint
 
 
+@pytest.mark.release
 def test_the_printed_lines_accept_a_task_that_had_to_be_mocked(simulator_for):
     flow = f"{INSTALL}nodes.other.run = 'true'\n"
     simulator = simulator_for(flow)

@@ -30,6 +30,7 @@ def contents(root):
     return {name: (root / name).read_text() for name in FILES}
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("path", "name"),
     [

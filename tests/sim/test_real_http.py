@@ -76,6 +76,7 @@ def write_recording(url, method, *bodies):
     Path("api.har").write_text(json.dumps({"log": {"entries": entries}}))
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("client", CLIENTS)
 def test_a_client_sends_its_body_and_key_to_a_model(url, client):
     invariant = "invariant = [{ at_end = 'len(world.payments.charges) == 1' }]"

@@ -33,6 +33,7 @@ def flow(body, module="", **options):
     return real_flow(body, module=f"{IMPORTS}\n{module}", mock=options.pop("mock", ""), real=True, **options)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("body", "problem"),
     release_except(
@@ -98,6 +99,7 @@ def test_a_crash_reveals_the_bug(body, problem):
     assert problem in problems(flow(body), until=problem)
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     "body",
     release_except(

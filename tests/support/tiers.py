@@ -47,13 +47,19 @@ def pytest_ignore_collect(collection_path, config):
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` selects
 def pytest_collection_modifyitems(items):
+    matrices_in_ci = set()
     for item in items:
+        test = item.nodeid.partition("[")[0]
         markers = markers_of(item.path)
         for marker in markers:
             if marker != QUICK:
                 item.add_marker(marker)
-        if item.nodeid.partition("[")[0] in REAL_STARTS.values():
+        if test in REAL_STARTS.values():
             item.add_marker("unforked")
+        if item.get_closest_marker("matrix") and not item.get_closest_marker("release"):
+            if test in matrices_in_ci:
+                item.add_marker("release")
+            matrices_in_ci.add(test)
         if item.get_closest_marker("release"):
             item.add_marker("slow")
         if QUICK in markers and not item.get_closest_marker("slow"):

@@ -34,6 +34,7 @@ with app.testing():
 """
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(("before", "in_task"), [(NEIGHBOURS, ""), ("", NEIGHBOURS)], ids=["before", "after"])
 def test_an_app_can_import_the_packages_of_grpcio(tmp_path, before, in_task):
     (tmp_path / "shop.py").write_text(PROGRAM.format(before=before, in_task=in_task))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import pairwise
 
+import pytest
 from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
@@ -149,6 +150,7 @@ def schedules(draw: st.DrawFn) -> tuple[list[Node], dict[str, tuple[int, int, in
     return nodes, times
 
 
+@pytest.mark.release
 @given(schedules())
 def test_path_is_dependency_chain_spanning_run(
     schedule: tuple[list[Node], dict[str, tuple[int, int, int]]],

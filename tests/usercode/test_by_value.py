@@ -71,6 +71,7 @@ for function in annotated, classes, model, functions, variables, frames:
 """
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_everyday_objects_arrive_and_have_the_same_digest_in_every_process(tmp_path, monkeypatch):
     def store(name, text, seed):

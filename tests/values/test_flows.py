@@ -161,6 +161,7 @@ def graft(tmp_path):
     return run
 
 
+@pytest.mark.release
 def test_python_flow(graft):
     assert json.loads(graft("run", "tasks.py:main", "--id", "a")) == {
         "loose": ["a", "b"],

@@ -167,6 +167,7 @@ def passed(annotation, value):
     return convert_typed(annotation, stored_for(annotation, value), Decoder(), lambda cls: True)
 
 
+@pytest.mark.release
 @settings(max_examples=250, deadline=None)
 @given(TYPED_VALUES)
 def test_values_arrive_as_in_a_function_call(typed):

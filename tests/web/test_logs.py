@@ -118,6 +118,7 @@ def cluster(tmp_path):
         yield cluster
 
 
+@pytest.mark.release
 @pytest.mark.slow
 async def test_any_member_serves_all_logs_even_after_one_is_killed(cluster, tmp_path):
     flow = "graft = 1\nname = 'f'\n[nodes.each]\nfor_each = '${ range(30) }'\nexec = ['echo', 'item ${ item }']\n"

@@ -94,6 +94,7 @@ def data(tmp_path, monkeypatch):
     kill_owner(tmp_path / "a")
 
 
+@pytest.mark.release
 @pytest.mark.slow
 async def test_local_actions_execute_in_the_right_environment_across_a_crash(data, monkeypatch):
     monkeypatch.setattr(
@@ -216,6 +217,7 @@ nodes.paid = { wait = "signal", timeout = "%s" }
 """
 
 
+@pytest.mark.release
 @pytest.mark.slow
 async def test_the_runs_of_the_ui_outlast_a_process_that_exits(tmp_path):
     """A foreground command leaves once the runs of others only wait."""

@@ -25,6 +25,7 @@ def work(ctx, kind):
 """
 
 
+@pytest.mark.release
 async def test_only_competing_python_code_is_reported_and_only_once(bench, monkeypatch):
     monkeypatch.setattr(watchdogs, "processors", lambda: 2)
     monkeypatch.setattr(watchdogs, "SAMPLE_SECONDS", 0.005)

@@ -79,6 +79,7 @@ SDKS = {
 }
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("sdk", SDKS)
 def test_an_error_is_in_doubt_only_after_an_earlier_try(sdk):
     last = response(400)

@@ -189,6 +189,7 @@ def reason(outcome: Outcome) -> str:
 # Steps that break their host
 
 
+@pytest.mark.release
 async def test_a_killed_host_loses_its_attempts_and_only_those(tmp_path: Path) -> None:
     async with hosts(tmp_path) as bench:
         first, second = await begun(bench, "nap", "a"), await begun(bench, "nap", "b")

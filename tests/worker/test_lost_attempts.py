@@ -174,6 +174,7 @@ async def test_a_daemon_that_ends_while_its_step_runs_is_reaped(bench: Bench) ->
 # Shortages
 
 
+@pytest.mark.release
 async def test_low_file_limit_reduces_concurrency(tmp_path: Path) -> None:
     """Run 60 steps with soft and hard limits of 64 open files."""
     driver = tmp_path / "driver.py"

@@ -88,6 +88,7 @@ async def test_sigkill_of_the_member_ends_everything(tmp_path: Path) -> None:
         assert await gone(marker) == {}
 
 
+@pytest.mark.release
 async def test_a_stopped_member_loses_everything_when_its_lease_ends(tmp_path: Path) -> None:
     """With the member under SIGSTOP and a host holding the GIL, only the supervisor can enforce the lease."""
     marker = f"marker-{uuid.uuid4().hex}"

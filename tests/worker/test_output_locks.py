@@ -45,6 +45,7 @@ async def hold(bench, pattern):
     return owner
 
 
+@pytest.mark.release
 @everywhere_in_ci
 async def test_waiting_counts_towards_neither_timeout_nor_heartbeat(bench, clock):
     await hold(bench, "*.txt")

@@ -16,6 +16,7 @@ pytestmark = pytest.mark.skipif(not LINUX, reason="looks into /proc")
 SHELL = 'if [ "$1" = 0 ]; then echo; read line; else exec sh -c "$0" "$0" $(($1 - 1)); fi'
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_tag_is_readable_during_exec() -> None:
     """The environment is briefly empty during exec, which could let a daemon escape cleanup."""

@@ -97,6 +97,7 @@ async def test_threads_share_one_pipe(bench: Bench) -> None:
     await until(lambda: threading.active_count() <= before)
 
 
+@pytest.mark.release
 @pytest.mark.filterwarnings("ignore:.*multi-threaded:DeprecationWarning")
 async def test_fork_can_print_while_a_thread_prints(bench: Bench) -> None:
     assert value(await bench.call("steps:forks")) == [0] * 10

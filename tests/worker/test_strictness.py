@@ -26,6 +26,7 @@ async def test_on_a_member_and_in_a_host(bench, strictness):
     check(await bench.start(assignment).wait(), strictness)
 
 
+@pytest.mark.release
 @pytest.mark.slow
 @each_strictness
 async def test_in_a_job(jobs, strictness):  # noqa: F811

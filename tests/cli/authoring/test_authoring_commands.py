@@ -273,6 +273,7 @@ def test_explain_a_code(graft: Graft) -> None:
     assert (wrong.code, wrong.err) == (2, "error: unknown error code GR999\n  `graft explain` lists them\n")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("template", [name for name in TEMPLATES if name != "app"])
 def test_new_creates_runnable_flow(graft: Graft, tmp_path: Path, template: str) -> None:
     made = graft("new", "demo", "--template", template)

@@ -296,6 +296,7 @@ def test_with_partial_confinement_a_patch_applies_in_the_test_process(monkeypatc
     assert any("change real files" in notice for notice in notices)
 
 
+@pytest.mark.release
 @pytest.mark.slow
 @pytest.mark.usefixtures("must_confine")
 def test_an_ignored_patch_is_refused_before_the_claim_runs(monkeypatch):

@@ -77,6 +77,7 @@ def simulated_outcome(compiled, tier, seed):
     }
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("seed", release_except(SEEDS, in_ci={0, 1, 2, 3, 4}))
 def test_simulation_agrees_with_a_real_run(graft, url, seed):
     text = to_toml(FlowGenerator(seed, url).flow())

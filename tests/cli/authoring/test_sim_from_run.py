@@ -45,6 +45,7 @@ def outputs(flow, mocks, **options):
     return results[0].outputs
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_recorded_run_exposes_a_deadline_and_saves_without_secrets(graft, tmp_path):
     flow, file = tmp_path / "batch.toml", tmp_path / "mocks.json"

@@ -171,6 +171,7 @@ def line_with(text: str, child: subprocess.Popen[str]) -> str:
     return next(line for line in child.stdout if text in line)
 
 
+@pytest.mark.release
 def test_working_directory_does_not_shadow_stdlib(tmp_path: Path) -> None:
     (tmp_path / "random.py").write_text("raise SystemExit(3)\n")
     with running_dev(tmp_path) as child:

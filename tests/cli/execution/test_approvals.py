@@ -64,6 +64,7 @@ def test_inbox_shows_allowed_field_values(graft: Graft, write: Any) -> None:
     assert "graft approve one/review --field channel='beta|stable' --field count=INT\n" in graft("inbox").out
 
 
+@pytest.mark.release
 def test_prompt_repeats_until_input_is_valid(tmp_path: Path) -> None:
     (tmp_path / "go").touch()
     with Terminal("run", "flow.toml", cwd=tmp_path, columns=120) as run:

@@ -169,6 +169,7 @@ def live_database(write):
         yield database
 
 
+@pytest.mark.release
 def test_commits_in_a_write_ahead_log_count(graft, live_database):
     readers = {"plain", "read_only", "shared", "argument", "attached"}
     write_flow("queries", names := {*readers, "load"})
@@ -237,6 +238,7 @@ CONSTANTS = """
 """
 
 
+@pytest.mark.release
 def test_files_read_on_import_count_and_other_tasks_do_not(graft, write):
     write("constant_steps.py", CONSTANTS)
     write_flow("constant_steps", ["fetch", "other"])
@@ -254,6 +256,7 @@ MEMOS = {
 }
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("memo", MEMOS)
 def test_a_file_that_an_earlier_task_memoized_counts(graft, write, memo):
     write("memo.py", f"import pathlib\ndef open_it(): return pathlib.Path('settings').read_text()\n{MEMOS[memo]}")
@@ -415,6 +418,7 @@ def test_files_count_in_other_processes_and_directories(graft, write, tmp_path_f
         assert run(graft, "flow.toml", *options) == (dict.fromkeys(names, "2"), set())
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("where", ["process", "bundle"])
 def test_a_function_that_starts_a_program_depends_on_its_project(graft, write, tmp_path_factory, where):
     write("starters.py", "import os\ndef total(): return os.popen('cat $(echo tnuoma | rev)').read()")
@@ -444,6 +448,7 @@ SHAPES = {
 }
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("shape", SHAPES)
 def test_a_step_depends_on_the_keys_of_cached_steps_that_it_needs(graft, write, shape):
     result = "two.out.merge" if shape == "groups" else "merge.out"
@@ -481,6 +486,7 @@ HANDOVER = """
 """
 
 
+@pytest.mark.release
 def test_a_task_is_reused_only_while_the_files_that_it_hands_over_are_intact(graft, write):
     write("handover.py", HANDOVER)
     for number, hits in [(1, set()), (2, set()), (1, set()), (1, {"convert", "merge"})]:
@@ -594,6 +600,7 @@ def postdate(path):
     os.utime(path, (later, later))
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(("edit", "option"), [("edited", "--from"), ("deleted", "--only"), ("listed", "--from")])
 def test_a_partial_run_checks_the_files_that_a_cached_function_used(graft, write, edit, option):
     write("partial_steps.py", PARTIAL_STEPS)
@@ -610,6 +617,7 @@ def test_a_partial_run_checks_the_files_that_a_cached_function_used(graft, write
     assert f"{file}, which load reads, {outcome}" in graft("run", "flow.toml", option, "report").err
 
 
+@pytest.mark.release
 def test_an_upgrade_reruns_a_cached_function_whose_files_have_changed(graft, write, monkeypatch, tmp_path_factory):
     # The function lists its directory, so the command's temporary files must go elsewhere.
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path_factory.mktemp("temporary")))

@@ -150,6 +150,7 @@ def test_a_dry_run_agrees_with_the_run_of_commands(project, flow):
     project.check("--up-to", "align", expected=set())
 
 
+@pytest.mark.release
 def test_a_dry_run_agrees_with_the_run_of_functions(project):
     project.write("flow.toml", FUNCTIONS)
     project.write("forecast_tasks.py", TASKS)
@@ -237,6 +238,7 @@ def test_a_dry_run_predicts_nothing_without_a_cache_to_read(project, closed_port
         assert result.err.count("cannot tell what the cache would reuse") == 1
 
 
+@pytest.mark.release
 def test_a_run_names_what_changed(project):
     # With listed inputs and no trace, each item depends on the whole of the map that it needs.
     untraced = 'cache = { ttl = "1d", key = ["inputs", "code", "file:flow.toml"], observe = false }'
@@ -263,6 +265,7 @@ def test_a_new_item_is_not_compared_with_another(project):
     assert "because" not in project.graft("explain", "r2", "align[d]").out
 
 
+@pytest.mark.release
 def test_the_reasons_of_a_wide_map_are_bounded(project, monkeypatch):
     monkeypatch.setattr("graft.engine.driver.state.cached_results.MAX_COMPARED", 5)
     flow = "[nodes.wide]\nfor_each = '${ range(40) }'\nrun = 'echo $N'\nenv = { N = '${ item }' }\ncache = '1d'"

@@ -1,5 +1,7 @@
 """A cached task depends on the files that it reads outside its project."""
 
+import pytest
+
 from tests.cli.execution.test_cache_dependencies import run, write_flow
 
 READERS = """
@@ -20,6 +22,7 @@ READERS = """
 """
 
 
+@pytest.mark.release
 def test_a_change_outside_the_project_causes_a_miss(graft, write, tmp_path_factory):
     data = tmp_path_factory.mktemp("data")
     (data / "sales").write_text("1")

@@ -84,6 +84,7 @@ def test_only_changed_steps_rerun_and_report_why(prices: Prices) -> None:
     assert "taken from r6/price, " in prices.graft("show", "r7").out
 
 
+@pytest.mark.release
 def test_list_and_clear_cached_results(prices: Prices) -> None:
     assert prices.graft("cache", "rm", "--all").code == 2
     prices.run()

@@ -116,6 +116,7 @@ def enter(terminal, command):
     return before
 
 
+@pytest.mark.release
 def test_stepping_through_every_kind_of_task(tmp_path):
     with Terminal("run", "flow.py:chain", cwd=tmp_path) as terminal:
         for x, step in enumerate(("threaded", "isolated", "on_trio", "on_asyncio"), 100):

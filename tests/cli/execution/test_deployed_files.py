@@ -44,6 +44,7 @@ def test_empty_directories_and_links_are_deployed(graft, write):
     assert "~ file current" in graft("deploy", "src").out
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_the_import_path_leads_to_the_deployed_code(graft, write, monkeypatch):
     for name, text in {".graftignore": "", "flows/flow.toml": RATES, "flows/tasks.py": TASKS}.items():

@@ -39,6 +39,7 @@ def test_a_module_outside_the_bundle_is_reported_until_it_is_included(graft, wri
     assert "skipped" not in graft("deploy", "project/flows/quotes.py").err
 
 
+@pytest.mark.release
 def test_the_command_itself_is_not_reported_for_a_flow_that_uses_multiprocessing(write, tmp_path):
     write("project/quotes.py", FLOW.format(top="import multiprocessing", body="pass"))
     write("project/sibling.py", "")

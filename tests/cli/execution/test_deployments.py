@@ -217,6 +217,7 @@ def test_reusing_results_compares_the_deployed_files(graft, ok, deploy):
     assert (result.code, "word.txt" in result.err) == (2, True)
 
 
+@pytest.mark.release
 def test_python_steps_use_the_deployed_files_and_the_callers_variables(ok, write, monkeypatch):
     write(
         "pipeline.py",

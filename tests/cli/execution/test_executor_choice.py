@@ -36,6 +36,7 @@ def outputs(result):
     return json.loads(result.out)
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("executor", ["process", pytest.param("near", marks=pytest.mark.slow)])
 def test_the_choice_stays_with_the_run_and_out_of_cache_keys(graft, write, plugins, executor):
     write("project/graft.toml", '[executors.near]\ntype = "detached"')

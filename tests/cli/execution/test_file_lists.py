@@ -55,6 +55,7 @@ def packed(graft, *arguments):
     return by_env
 
 
+@pytest.mark.release
 def test_cached_steps_read_the_files_of_their_own_run(graft, write):
     write("read.py", READ)
     write("flow.toml", f"{BUILD}cache = '1d'\n{PACK}")

@@ -51,6 +51,7 @@ def test_progress_is_visible_across_processes(graft: Graft, tmp_path: Path) -> N
     assert "40%" not in graft("events", "one").out, "it is not in the log"
 
 
+@pytest.mark.release
 def test_live_tree_shows_progress(tmp_path: Path) -> None:
     with Terminal("run", "flow.toml", cwd=tmp_path) as run:
         run.see("40% of it")

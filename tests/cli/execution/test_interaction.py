@@ -29,6 +29,7 @@ async def talk(greeting: str):
 """
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_a_conversation_is_encrypted_and_restored(graft, write, monkeypatch):
     monkeypatch.setenv("GRAFT_ENCRYPTION__KEY", base64.b64encode(os.urandom(32)).decode())

@@ -37,6 +37,7 @@ def hook(event):
     return f"[on.{event}]\nnotify = '${{ secrets.ALERTS }}'\n"
 
 
+@pytest.mark.release
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("event", "node", "message"),

@@ -143,6 +143,7 @@ def test_the_redacted_result_of_an_async_run_warns(graft, write):
     assert "flow: the result contains the value of a secret" in result.err
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("name", "code", "expected"),
     [

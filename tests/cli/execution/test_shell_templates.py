@@ -32,6 +32,7 @@ def test_each_value_arrives_as_one_word(graft, write, kind):
     assert not Path("injected").exists()
 
 
+@pytest.mark.matrix
 @kinds
 @pytest.mark.parametrize(
     ("call", "message"),

@@ -75,6 +75,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.release
 @pytest.mark.unforked
 @pytest.mark.parametrize("place", ["app", "run"])
 def test_threads_that_inherit_context_carry_none_into_another_step(tmp_path, place):
@@ -114,6 +115,7 @@ async def main() -> list[str]:
 PRICES = "NAME = 'price'\ndef read():\n    with open(NAME) as file:\n        return file.read()"
 
 
+@pytest.mark.release
 def test_a_subinterpreter_imports_the_project_and_is_a_gap_for_the_cache(tmp_path):
     (tmp_path / "flow.py").write_text(INTERPRETERS)
     (tmp_path / "prices.py").write_text(PRICES)

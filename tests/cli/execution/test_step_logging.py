@@ -59,6 +59,7 @@ logging.root.handlers[-1].addFilter(mask)
 DEFAULT = ["INFO:app:hello {}", "WARNING:app:pooled {}"]
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("setup", "expected"),
     [

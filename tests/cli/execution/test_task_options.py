@@ -2,6 +2,8 @@
 
 import subprocess
 
+import pytest
+
 from tests.support.forking import graft_command
 
 FLOW = """
@@ -27,6 +29,7 @@ async def checks():
 """
 
 
+@pytest.mark.release
 def test_artifacts_come_from_the_working_directory_and_an_ignored_executor_is_reported(tmp_path):
     def graft(*arguments):
         done = subprocess.run([*graft_command(), *arguments], cwd=tmp_path, capture_output=True, text=True, check=True)

@@ -84,6 +84,7 @@ def ids():
     return Path("ids").read_text().split()
 
 
+@pytest.mark.release
 def test_a_param_keeps_its_value_through_retry_upgrade_and_partial_runs(graft, define):
     define(LOAD)
     Path("ready").unlink()

@@ -104,6 +104,7 @@ def test_file_that_a_dependent_changes_does_not_pass_for_the_work_of_the_wave(ru
         assert Path("out/0").read_text() == "raw\nstamp\n"
 
 
+@pytest.mark.release
 def test_finished_nodes_hit_after_the_last_of_their_wave_has_failed(run, write, outside):
     fails = node("fails", f'{wait_for("done")}; test ! -e "$OUTSIDE/broken"')
     nodes = [fails, *COPIES, node("last", 'touch "$OUTSIDE/done"')]

@@ -257,6 +257,7 @@ def test_unknown_or_ambiguous_run_id() -> None:
         match_run_id("last", [])
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("arguments", [["show"], ["runs"], ["events"], ["logs"], ["events", "-f"]], ids=" ".join)
 def test_local_inspection_imports_no_event_loop(graft: Graft, write: Any, arguments: list[str]) -> None:
     write("flow.toml", 'graft = 1\nname = "one"\n[nodes.a]\nvalue = 1\n')

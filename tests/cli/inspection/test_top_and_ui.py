@@ -66,6 +66,7 @@ def test_invalid_listen_address_is_rejected(graft: Graft, data: str) -> None:
     assert (result.code, result.err.splitlines()[0]) == (2, "error: --listen nowhere: expected HOST:PORT")
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("command", ["ui", "top"])
 def test_ctrl_c_exits_cleanly(command: str, data: str, tmp_path: Path) -> None:
     ours, theirs = pty.openpty()

@@ -110,6 +110,7 @@ def test_a_run_is_not_continued_from_another_checkout(tmp_path, checkouts, reque
     assert REFUSAL in result.stderr
 
 
+@pytest.mark.release
 def test_a_replica_gets_a_warning_and_the_same_directory_none(in_container, tmp_path):
     for name in ("one", "two"):
         for unshipped in (".env", "cached.pyc", "ignored.log", f"only-{name}"):

@@ -23,6 +23,7 @@ def flow(node, last="run = 'true'"):
     return f"name = 'f'\nparams.file.default = 'sub/v.txt'\n{nodes}\n[outputs]\no = '${{ a.out }}'"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("node", "file"),
     [

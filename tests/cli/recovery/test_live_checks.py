@@ -56,6 +56,7 @@ def report(result):
     return json.loads(result.out.splitlines()[-1])
 
 
+@pytest.mark.release
 def test_a_file_is_checked_against_the_unfinished_runs_and_their_sub_flows(graft):
     write_flow()
     start(graft, "blog.py:post", "r1", "r2")
@@ -187,6 +188,7 @@ def test_runs_of_another_release_are_grouped_by_call_and_not_by_value():
     assert [problem.run_ids for problem in summarize_checks(checks).problems] == [("r1", "r2"), ("r3",)]
 
 
+@pytest.mark.release
 def test_a_run_whose_function_writes_a_file_is_listed_without_repeating_that(graft):
     ledger = Path("ledger").absolute()
     write_flow(outer=f"str(__import__('pathlib').Path({str(ledger)!r}).write_text('paid'))")

@@ -46,6 +46,7 @@ def test_a_process_that_left_the_group_is_killed_before_the_check(tmp_path):
     assert (code, (tmp_path / "ledger").read_text()) == (0, "paid\n"), errors
 
 
+@pytest.mark.release
 def test_a_killed_attempt_does_not_excuse_the_writes_of_another_run(graft, tmp_path, monkeypatch):
     (tmp_path / "flow.toml").write_text("""
         take_turns = false

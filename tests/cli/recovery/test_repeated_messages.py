@@ -43,6 +43,7 @@ def fail_order(graft, write, tmp_path):
     return fail_order
 
 
+@pytest.mark.release
 def test_a_retry_names_its_messages_and_an_equal_one_warns_once(graft, write, fail_order):
     fail_order()
     write("fixed.py", ORDER)

@@ -44,6 +44,7 @@ def test_a_preview_names_every_changed_variable(graft, write, monkeypatch, comma
     assert "A_9, STAGE" in graft(*command.split(), "--plan").err  # The run has kept its environment.
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("command", ["resume r", "upgrade r --to flow.py", "upgrade --all --to flow.py"])
 def test_a_preview_of_an_interrupted_run_names_them(graft, write, monkeypatch, command):
     write("flow.py", ASYNC_FLOW)

@@ -35,6 +35,7 @@ def chain(a: str) -> str:
 SCRIPT, GROUP = 'run = "sh a.sh"', "nodes.c = { value = 1 }"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("before", "after"),
     [
@@ -75,6 +76,7 @@ def test_unrelated_changes_do_not_block_reuse(graft: Graft, write: Any) -> None:
     assert planned.code == 0, planned.err
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize(
     ("node", "file"),
     [

@@ -40,6 +40,7 @@ def undone():
     return Path("undone").read_text().split()
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("shape", release_except(SHAPES, in_ci={0, 2, 4, 5}))
 @pytest.mark.parametrize("result", ["discarded", "replaced"])
 def test_a_retry_does_not_change_what_is_undone(graft, deploy, shape, result):

@@ -201,6 +201,7 @@ statuses = st.sampled_from(["queued", "running", "succeeded", "failed", "backing
 paths = st.sampled_from(["fetch", "pick", "pick[0]", "pick[1]", "pick[2]", "ship", "ship/label", "ship/handover"])
 
 
+@pytest.mark.release
 @given(st.lists(st.tuples(paths, statuses), max_size=40), st.integers(1, 12))
 def test_counts_and_tables_agree_with_the_lines(events: list[tuple[str, str]], limit: int) -> None:
     board = board_after(*events)

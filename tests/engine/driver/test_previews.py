@@ -73,6 +73,7 @@ def compare(commands: Sequence[Command], cuts: Sequence[str]) -> None:
     assert lazy.engine.state.runs.keys() == eager.engine.state.runs.keys(), "what has ended leaves the memory"
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("log", LOGS, ids=lambda path: path.stem)
 @settings(max_examples=4, deadline=None)
 @given(cuts=Cuts)

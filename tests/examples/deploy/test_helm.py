@@ -185,6 +185,7 @@ def test_members_form_a_cluster_and_rejoin_it_at_new_addresses(plane, tmp_path, 
     assert [member.id for member in members if member.slots["*"] == 7] == ["orders-worker-0"]
 
 
+@pytest.mark.release
 def test_upgrade_from_the_previous_chart(plane, tmp_path):
     """The API server refuses a change to an immutable field, such as a selector or a volume claim template."""
     check_out(PREVIOUS, tmp_path, [chart := CHART.relative_to(ROOT)])
@@ -201,6 +202,7 @@ def test_upgrade_from_the_previous_chart(plane, tmp_path):
         )
 
 
+@pytest.mark.release
 def test_upgrade_to_every_feature(plane, tmp_path):
     definition = f"--filename={Path(__file__).with_name('servicemonitor-crd.yaml')}"
     run(plane, "kubectl", "create", definition)
@@ -248,6 +250,7 @@ def test_misspelled_value_is_rejected(plane):
     assert "secretname" in run(plane, "helm", "template", "x", CHART, MINIMAL, "--set=encryption.secretname=k", code=1)
 
 
+@pytest.mark.release
 def test_a_release_name_that_is_too_long_for_pods_is_rejected(plane):
     run(plane, "helm", "template", "a" * 46, CHART, MINIMAL)
     assert "shorten the release name" in run(plane, "helm", "template", "a" * 46, CHART, MINIMAL, WORKERS, code=1)

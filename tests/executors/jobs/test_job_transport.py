@@ -115,6 +115,7 @@ def call(name, given=None, **arguments):
     return PythonAction(f"steps:{name}", ("dict", (("const", "given"), given)) if given else const(arguments))
 
 
+@pytest.mark.release
 async def test_files_pass_between_jobs_that_work_in_copies(jobs):
     value(await jobs.do("mkdir -p out empty; echo 'echo 1' > out/a~; chmod +x out/a~; ln -s out/a~ link; touch gone"))
     (jobs.base / "local").write_text("2")

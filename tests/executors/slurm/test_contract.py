@@ -44,6 +44,7 @@ class TestAcceptance(Acceptance):
             project.finish(run, FAILED)
         assert project.show()[1]["error"]["type"] == "executor.preempted"
 
+    @pytest.mark.release
     def test_a_once_job_that_is_cancelled_while_pending_did_not_run(self, project, slurm):
         project.configure(partition="closed")
         project.write(HELD)

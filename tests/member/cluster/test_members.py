@@ -382,6 +382,7 @@ async def test_resources_are_registered_once_the_cluster_version_supports_them(b
         assert (await cluster.end(leader, run)).status == "succeeded"
 
 
+@pytest.mark.release
 async def test_attempts_of_a_removed_member_are_rescheduled_after_lease_expiry(base: Path) -> None:
     """It may keep running them until then, so rescheduling earlier would run a step twice concurrently."""
     async with open_cluster(base) as cluster:

@@ -184,6 +184,7 @@ async def test_the_logs_of_a_run_are_not_searched_before_it_has_had_a_slot(tmp_p
     assert searched == {"finished"}
 
 
+@pytest.mark.release
 @pytest.mark.slow
 async def test_busy_leader_hands_over_without_an_election_timeout(tmp_path, steady_clock):
     steady_clock.max_busy_seconds = 0.05

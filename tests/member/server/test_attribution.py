@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
 import trio
 
 from graft_dsl import compile_text
@@ -27,6 +28,7 @@ run = "true"
 """
 
 
+@pytest.mark.release
 async def test_progress_and_attribution_from_any_member(tmp_path: Path) -> None:
     field = Field(tmp_path, "ab")
     plan = compile_text(FLOW, filename="flow.toml", base=tmp_path).plan

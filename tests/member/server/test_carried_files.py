@@ -134,6 +134,7 @@ async def test_files_follow_a_run(cluster, tmp_path):
         assert read_by(await flows.client.wait(view.run_id)) == "kept"
 
 
+@pytest.mark.release
 async def test_a_step_that_uses_a_file_which_does_not_follow_parks(cluster, tmp_path, monkeypatch):
     secrets = 'params.key = { type = "string", secret = true }\nsecrets.token = { file = "%s" }' % (tmp_path / "token")
     (tmp_path / "token").write_text("declared-hunter2\n")

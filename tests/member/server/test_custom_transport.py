@@ -47,6 +47,7 @@ def options():
         yield {"transport.options.directory": directory, "engine.lease": "60s", "engine.election_timeout": "3s"}
 
 
+@pytest.mark.release
 @pytest.mark.slow
 async def test_cluster_runs_without_tcp(tmp_path, options):
     field, open_transport = Field(tmp_path, ["a", "b"]), load_transport("sockets")

@@ -65,6 +65,7 @@ async def test_rejected_deploys_store_nothing(tmp_path, monkeypatch):
         assert not engine.host.view.scan("plans")
 
 
+@pytest.mark.release
 @pytest.mark.slow
 async def test_concurrent_deploys_survive_the_loss_of_a_member_and_a_restore(tmp_path):
     field, versions = Field(tmp_path, "abc"), {}

@@ -104,6 +104,7 @@ async def open_founders(file, directory, ports, flags_of):
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.release
 @pytest.mark.slow
 async def test_fixed_addresses_form_a_cluster_with_the_limits_of_the_file(tmp_path):
     ports = {name: free_port() for name in ("node-1", "node-2", "node-3")}

@@ -205,6 +205,7 @@ async def test_a_flow_that_kills_its_host_harms_no_task(shop, hosts, caplog):
     await shop.finish_payment()
 
 
+@pytest.mark.release
 @with_hosts("shared", "general")
 async def test_a_task_that_kills_its_host_is_named(shop, hosts):
     shop.compile(hosts)

@@ -40,6 +40,7 @@ async def run_flow(field):
     return view.outputs["o"]
 
 
+@pytest.mark.release
 @pytest.mark.slow
 async def test_a_program_built_on_one_member_runs_on_another(tmp_path):
     field, ready = Field(tmp_path, "ab"), []

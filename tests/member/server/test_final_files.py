@@ -55,6 +55,7 @@ async def retry(client, run_id, path, **options):
     return await client.wait(run_id)
 
 
+@pytest.mark.release
 async def test_only_final_files_remain(cluster, tmp_path):
     async with cluster() as flows:
         view = await flows.run(f"""

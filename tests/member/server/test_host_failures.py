@@ -32,6 +32,7 @@ async def test_a_worker_user_that_cannot_run_python_is_refused(tmp_path, monkeyp
     assert "execute permission on /" in raised.value.hint
 
 
+@pytest.mark.release
 async def test_a_member_is_out_of_service_while_its_hosts_cannot_start(tmp_path, monkeypatch):
     (broken := tmp_path / "broken").touch()
     command = ["/bin/sh", "-c", f'test ! -e {broken} && exec "$@"', "sh", *pool.python_command(*pool.ARGUMENTS)]

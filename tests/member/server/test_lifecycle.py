@@ -547,6 +547,7 @@ async def finalize(field: Field, name: str, *more: str) -> tuple[int, str]:
     return done.returncode, done.stdout.decode()
 
 
+@pytest.mark.release
 async def test_finalizing_an_upgrade_requires_support_from_all_members(
     field: Field, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -71,6 +71,7 @@ async def test_logs_survive_their_member_and_a_restore_but_not_their_run(tmp_pat
     assert out.split() == [str(number) for number in range(1, 1001)], err
 
 
+@pytest.mark.release
 async def test_a_restarted_member_archives_only_what_is_new(tmp_path, monkeypatch):
     monkeypatch.setattr("graft.worker.logs.archive.SEGMENT_BYTES", 10_000)
     monkeypatch.setattr("graft.worker.logs.archive.CHUNK_BYTES", 15_000)

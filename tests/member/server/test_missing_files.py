@@ -50,6 +50,7 @@ ITEMS = """
 LISTS = "the step lists the directory that holds out/large, which"
 
 
+@pytest.mark.release
 async def test_a_command_is_stopped_at_the_access_and_no_undo_starts(cluster, tmp_path, monkeypatch):
     async with cluster(**LIMIT) as flows:
 
@@ -99,6 +100,7 @@ async def test_a_function_is_stopped_at_the_access(cluster, tmp_path):
         assert read_by(await run("overwrites")) == "1\n"
 
 
+@pytest.mark.release
 async def test_a_step_that_cannot_be_observed_parks_but_cleanup_runs(cluster, tmp_path):
     async with cluster(**LIMIT) as flows:
         unobserved = ', cache = { ttl = "1h", observe = false }'
@@ -146,6 +148,7 @@ async def test_equal_appends_are_a_conflict_even_if_they_create_the_file(cluster
         assert read_by(await count('run = "echo a > new; echo b >> new; echo c >> other"')) == "a\nb"
 
 
+@pytest.mark.release
 async def test_a_run_stays_where_its_absolute_paths_are_valid(cluster):
     async with cluster(**{"resources.total": 1}) as flows:
         view = await flows.run("""

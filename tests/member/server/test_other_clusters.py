@@ -61,6 +61,7 @@ async def test_old_members_exit_if_the_recovered_one_is_at_its_recorded_address(
         nursery.start_soon(come_back, "c")
 
 
+@pytest.mark.matrix
 @pytest.mark.parametrize("kind", ["static", "dns", "kubernetes"])
 async def test_old_member_exits_if_discovery_finds_the_recovered_one(field, tmp_path, monkeypatch, kind):
     await lose_quorum(field)
@@ -80,6 +81,7 @@ async def test_old_member_exits_if_discovery_finds_the_recovered_one(field, tmp_
         assert f"a at {field.address['a']} was recovered" in (await refusal(Factory(settings).open())).message
 
 
+@pytest.mark.release
 async def test_members_restart_during_a_drill_that_their_discovery_finds(field, tmp_path):
     drill = {"storage.directory": str(tmp_path / "drill"), "transport.listen_port": field.address["d"].split(":")[1]}
     async with field.together("abc"):
@@ -94,6 +96,7 @@ async def test_members_restart_during_a_drill_that_their_discovery_finds(field, 
         assert not field.ended
 
 
+@pytest.mark.release
 async def test_restored_member_does_not_serve_beside_its_old_cluster(field, tmp_path):
     async with field.together("abc") as serving:
         async with field.client("a") as client:

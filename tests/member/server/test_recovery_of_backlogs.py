@@ -70,6 +70,7 @@ def count_shelved(directory):
         return len(list(StateView(store).shelved_runs()))
 
 
+@pytest.mark.release
 async def test_recovery_has_no_deadline_and_its_memory_does_not_grow_with_the_backlog(field, tmp_path):
     await found_cluster(field)
 

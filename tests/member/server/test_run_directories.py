@@ -78,6 +78,7 @@ async def output(client, run_id):
     return view.outputs["o"]
 
 
+@pytest.mark.release
 async def test_python_tasks_of_concurrent_runs_find_their_own_files(member, flow, tmp_path):
     text = f"""
         nodes.a.needs = ["write"]

@@ -155,6 +155,7 @@ async def test_runs_of_a_version_share_one_host_until_it_is_idle(short_idleness,
     assert (await output(client, await client.start(plan, bundle=flow)))[1] == "one"
 
 
+@pytest.mark.release
 async def test_spare_hosts_serve_only_their_own_kind_and_end_with_their_member(flow, tmp_path, monkeypatch):
     started = {True: [], False: []}
     start_host = process.start_host

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
 import trio
 
 from graft.client import Start
@@ -25,6 +26,7 @@ async def test_stopping_members_do_not_pass_leadership_back_and_forth(tmp_path: 
             assert max(running.member.host.driver.status().term for running in serving.values()) <= 2
 
 
+@pytest.mark.release
 async def test_idle_voters_stay_while_another_member_drains(tmp_path: Path) -> None:
     field = Field(tmp_path, "abc")
     begun, go = tmp_path / "begun", tmp_path / "go"

@@ -60,6 +60,7 @@ def test_memory_agrees_with_the_kernel():
     assert resident_bytes() == pytest.approx(kibibytes * 1024, rel=0.1)
 
 
+@pytest.mark.release
 async def test_a_lost_peer_has_an_open_breaker_and_no_round_trip(tmp_path):
     field = Field(tmp_path, "ab")
     async with field.together("ab", **SETTINGS) as members:

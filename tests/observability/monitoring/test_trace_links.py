@@ -59,6 +59,7 @@ def ids_of(span):
     return f"{span.context.trace_id:032x}", f"{span.context.span_id:016x}"
 
 
+@pytest.mark.release
 async def test_every_start_of_a_client_is_linked_to_its_current_span(tmp_path, collector):
     plan = compile_text(ECHO).plan
 

@@ -85,6 +85,7 @@ async def run_flow(client, text, base):
     return await client.wait(await client.start(plan_of(text, base), base=base))
 
 
+@pytest.mark.release
 @pytest.mark.slow
 async def test_every_kind_of_step_receives_its_attempt_span(tmp_path, collector, monkeypatch):
     for directory in install_plugins(tmp_path / "plugins").split(os.pathsep):

@@ -163,6 +163,7 @@ async def test_a_run_that_finishes_before_the_pruner_starts_gets_its_grace(
         assert (await engine.wait("first")).status == "succeeded"
 
 
+@pytest.mark.release
 @pytest.mark.slow
 async def test_sweeping_keeps_up_with_many_concurrent_callers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("graft.service.maintenance.retention.GRACE_MS", 0)
@@ -225,6 +226,7 @@ async def test_latest_policy_wins_and_is_removed_with_the_last_run(tmp_path: Pat
             await until(lambda: not state.retentions)
 
 
+@pytest.mark.release
 async def test_expired_runs_and_logs_are_pruned_after_a_restart(tmp_path: Path) -> None:
     data = tmp_path / "data"
     with trio.fail_after(60):

@@ -110,6 +110,7 @@ def test_every_read_method_is_covered() -> None:
     assert names == READS.keys()
 
 
+@pytest.mark.release
 async def test_a_read_changes_nothing(tmp_path: Path) -> None:
     with trio.fail_after(60):
         async with open_embedded(tmp_path / ".graft") as graft:

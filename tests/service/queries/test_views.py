@@ -73,6 +73,7 @@ def compare(graft: RunReader, run_id: str) -> None:
     assert graft.step_events(run_id, "nothing") == []
 
 
+@pytest.mark.release
 async def test_single_step_view_matches_the_full_view(tmp_path: Path) -> None:
     (tmp_path / "sub.toml").write_text(SUB)
     data = tmp_path / ".graft"
@@ -158,6 +159,7 @@ ROWS = st.dictionaries(KEYS, st.binary(max_size=1))
 CHANGES = st.dictionaries(KEYS, st.none() | st.binary(max_size=1))
 
 
+@pytest.mark.release
 @given(ROWS, CHANGES, KEYS, KEYS)
 def test_pagination_matches_a_scan(
     stored: dict[bytes, bytes], coming: dict[bytes, bytes | None], start: bytes, stop: bytes

@@ -130,6 +130,7 @@ def test_code_that_works_with_the_driver_keeps_it(chosen_scheme, function):
     assert chosen_scheme(f"def create():\n    {function}({CREATE})", f"{function}({INSERT})") == "postgresql+psycopg"
 
 
+@pytest.mark.release
 def test_a_migration_is_not_rehearsed_since_its_roles_would_remain(chosen_scheme):
     assert chosen_scheme(f"def create():\n    execute({CREATE})", "pass", hook="migrate") == "postgresql+psycopg"
 

@@ -97,6 +97,7 @@ def test_a_function_gives_an_import_a_disposable_database(name, real_url):
     assert os.environ["SHOP_URL"] == real_url
 
 
+@pytest.mark.release
 def test_a_server_is_needed_only_if_an_import_connects(monkeypatch):
     monkeypatch.setenv("GRAFT_SIM_POSTGRESQL", "invalid")
     assert play(f"{write_module('')}.py:job").status == "succeeded"

@@ -15,6 +15,7 @@ from tests.use_cases.cooperation.steps import RED, SEEN, edit_flows, exists, kil
 release = pytest.mark.release
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_resuming_a_killed_starter_resumes_every_generation_with_its_code_and_directory(project):
     kill_at(project, "leaf.began", "run", "flows.py:top", "--gate", "go", "--id", "top")

@@ -49,6 +49,7 @@ graft.run(parent, id="parent")
 """
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_a_program_says_what_it_leaves_and_repeating_it_resumes_that(project):
     start = "import graft, flows\ngraft.run(flows.forget, id='f')\n"

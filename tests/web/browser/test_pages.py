@@ -276,6 +276,7 @@ def test_keyboard_and_theme(ui, page):
     expect(page.locator("html")).to_have_css("color-scheme", "dark")
 
 
+@pytest.mark.release
 def test_shared_link_on_a_phone_is_read_only_and_shows_markup_as_text(ui, page):
     run_until(ui, "waiting", "form", "markup", id=1, note="")
     ui.post("/runs/markup/pause", reason=MARKUP)

@@ -10,6 +10,7 @@ from tests.web.browser.harness import check_accessibility, serve_ui
 from tests.web.browser.run_page import button
 
 
+@pytest.mark.release
 def test_the_retry_dialogs_name_a_changed_variable(browser, page, tmp_path):
     (tmp_path / "flow.toml").write_text("[nodes.gate]\nrun = 'test -e ready'")
     assert graft_process("run", "flow.toml", "--id", "r", cwd=tmp_path, env={"STAGE": "value-before"})[0] == 1

@@ -92,6 +92,7 @@ def test_the_banner_names_a_failed_item(project, ui, page):
     expect(page).to_have_url(re.compile("/step/total"))
 
 
+@pytest.mark.release
 def test_the_step_panel_explains_a_failure_and_works_by_keyboard(ui, page):
     ui.open(page, "/run/monday")
     expect(region(page, "Failure")).to_contain_text("locked by another session")

@@ -26,6 +26,7 @@ def listed_requests(page):
     return page.get_by_role("list", name="Requests").get_by_role("listitem")
 
 
+@pytest.mark.release
 @pytest.mark.slow
 def test_from_an_order_number_to_a_finished_run(browser, page, tmp_path):
     with web_cluster(tmp_path, "a") as cluster, browser.new_context() as owner:

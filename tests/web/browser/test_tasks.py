@@ -168,6 +168,7 @@ def test_the_report_names_each_run_that_was_not_retried(ui, page):
     check_accessibility(page)
 
 
+@pytest.mark.release
 def test_pause_and_resume_a_queue(project, ui, page):
     project.write("repaired", "")
     ui.open(page, "/apps/site")

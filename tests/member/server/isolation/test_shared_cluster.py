@@ -156,6 +156,7 @@ async def test_undo_hooks_retry_and_upgrade_run_as_the_teams_user(cluster, tmp_p
     await cluster.for_each_team(repair)
 
 
+@pytest.mark.release
 async def test_a_crash_stops_steps_and_they_continue_with_their_files(cluster, tmp_path):
     flow = """
     outputs.lines = "${ use.out }"
