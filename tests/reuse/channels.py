@@ -143,6 +143,8 @@ def generate_steps(rng: Random) -> list[Step]:
         if steps:
             step.needs = list(dict.fromkeys([rng.choice(steps[-2:]), rng.choice(steps)]))
             step.reads = [source for source in steps if source in step.ancestors and rng.random() < 0.5]
+        if step.is_contained:  # The dot files of a home count only through the key of the step that writes them.
+            step.reads = [source for source in step.reads if (source.kind, source.channel) != ("uncached", "ignored")]
         steps.append(step)
     return steps
 

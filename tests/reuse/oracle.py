@@ -265,7 +265,8 @@ class Oracle:
         elif not has_gap or self._flow.cleanup or any(step.cleanup for step in self._flow.steps):
             return
         for task, result in run.results.items():
-            if task.step.effect == "cached" and not result.is_cache_hit:
+            is_skipped = run.steps.get(task.path, {}).get("status") == "skipped"
+            if task.step.effect == "cached" and not (result.is_cache_hit or is_skipped):
                 raise Violation("needless rerun", f"{task.path} missed the cache in the third equal run")
 
     def _check_culprit(
@@ -354,10 +355,11 @@ class Oracle:
         run = self._runs[command.run_id]
         if self._was_undone(run.reused, run.mode):
             return None
-        if command.verb == "upgrade":
-            plan = read_plan(self._flow, observation.files_before)
-            if plan == run.plan and "already uses this plan" in observation.stderr:
-                return None
+        is_edited = read_plan(self._flow, observation.files_before) != run.plan
+        if command.verb == "upgrade" and not is_edited and "already uses this plan" in observation.stderr:
+            return None
+        if command.verb == "retry" and is_edited and "would run the old definition" in observation.stderr:
+            return None
         if command.stale == "keep":
             return set()
         staleness = Staleness(self._flow, run, command, observation.files_before)

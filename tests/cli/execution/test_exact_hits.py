@@ -282,6 +282,35 @@ def test_a_test_fails_after_a_migration_has_broken_the_schema(run, postgresql, m
     assert "c" in run(code=1)
 
 
+@pytest.mark.parametrize("changed", ["file", "command", "param"])
+def test_a_step_with_unseen_inputs_depends_on_what_an_uncached_step_was_given(run, changed):
+    def define(version="1", day="1", other="1"):
+        load = f"run = 'echo {version} $DAY $(cat page) > ../home/.state/page', env.DAY = '${{ params.day }}'"
+        params = "\n".join(f"params.{name}.default = '{value}'" for name, value in {"day": day, "other": other}.items())
+        chain(load, "python = 'pages:show', cache = '1d'", head=f"{params}\noutputs.page = '${{ b.out }}'")
+
+    edit("pages.py", "from pathlib import Path\ndef show(): return (Path.home() / '.state/page').read_text()")
+    edit("page", "1")
+    define()
+    assert [run(), run()] == [{"a", "b"}, {"a"}]
+    define(other="2")
+    assert run() == {"a"}
+    edit("page", "2" if changed == "file" else "1")
+    define(version="2" if changed == "command" else "1", day="2" if changed == "param" else "1")
+    assert run() == {"a", "b"}
+    assert "2" in json.loads(run.out)["page"]
+    assert "b ran because `a` changed" in run.messages
+
+
+@traced
+def test_a_contained_command_does_not_depend_on_what_an_uncached_step_was_given(run):
+    chain("run = 'head -1 page > title'", "cat title > index")
+    edit("page", "Shop\n1")
+    assert run() == {"a", "b"}
+    edit("page", "Shop\n2")
+    assert run() == {"a"}
+
+
 @traced
 def test_a_smoke_test_fails_after_an_earlier_build_has_broken_the_site(run):
     handler = functools.partial(http.server.SimpleHTTPRequestHandler, directory=os.getcwd())
