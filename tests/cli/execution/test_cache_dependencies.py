@@ -215,12 +215,12 @@ def test_a_miss_is_explained_by_a_file_that_the_new_result_does_not_use(graft, w
         "rates.py", "import functools, pathlib\n@functools.cache\ndef load(): return pathlib.Path('rate').read_text()"
     )
     write("rate_steps.py", "import rates\ndef uses(): return rates.load()\ndef other(): return 1")
-    flow = "graft = 1\nname = 'f'\nnodes.other = { python = 'rate_steps:other', cache = '1d', needs = %s }\n"
-    flow += "outputs.other = '${ other.out }'\n"
-    write("flow.toml", flow % ["uses"] + "nodes.uses.python = 'rate_steps:uses'")
+    flow = "graft = 1\nname = 'f'\nnodes.other = { python = 'rate_steps:other', cache = '1d', when = '%s' }\n"
+    flow += "outputs.other = '${ default(other.out, 0) }'\n"
+    write("flow.toml", flow % "len(uses.out) > 0" + "nodes.uses.python = 'rate_steps:uses'")
     write("rate", "1")
     run(graft, "flow.toml")
-    write("flow.toml", flow % [])  # so `other` no longer runs after the memo was filled
+    write("flow.toml", flow % "True")  # so `other` no longer runs after the memo was filled
     write("rate", "2")
     assert run(graft, "flow.toml")[1] == set()
     assert "it ran because `rate` changed since" in graft("explain", "last", "other").out
@@ -662,7 +662,7 @@ def test_a_partial_run_on_a_server_checks_the_files_that_a_cached_function_used(
         for file, change in (EDITS[edit] for edit in ("listed", "edited", "deleted")):
             change()
             postdate(".")
-            assert f"{file}, which load reads, changed after run" in graft(*command, "--from", "report").err
+            assert f"runs again: {file}, which load reads, has changed" in graft(*command, "--from", "report").err
 
 
 @pytest.mark.release
