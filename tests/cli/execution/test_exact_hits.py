@@ -283,23 +283,34 @@ def test_a_test_fails_after_a_migration_has_broken_the_schema(run, postgresql, m
 
 
 @pytest.mark.parametrize("changed", ["file", "command", "param"])
-def test_a_step_with_unseen_inputs_depends_on_what_an_uncached_step_was_given(run, changed):
+@pytest.mark.parametrize(
+    "fields",
+    ["env.DAY = '${ params.day }'", "for_each = ['${ params.day }'], env.DAY = '${ item }'"],
+    ids=["step", "map"],
+)
+def test_a_step_with_unseen_inputs_depends_on_what_an_uncached_step_was_given(run, fields, changed):
     def define(version="1", day="1", other="1"):
-        load = f"run = 'echo {version} $DAY $(cat page) > ../home/.state/page', env.DAY = '${{ params.day }}'"
+        load = f"run = 'echo {version} $DAY $(cat page) > ../home/.state/page', {fields}"
         params = "\n".join(f"params.{name}.default = '{value}'" for name, value in {"day": day, "other": other}.items())
         chain(load, "python = 'pages:show', cache = '1d'", head=f"{params}\noutputs.page = '${{ b.out }}'")
 
     edit("pages.py", "from pathlib import Path\ndef show(): return (Path.home() / '.state/page').read_text()")
     edit("page", "1")
     define()
-    assert [run(), run()] == [{"a", "b"}, {"a"}]
+    assert ["b" in run(), "b" in run()] == [True, False]
     define(other="2")
-    assert run() == {"a"}
+    assert "b" not in run()
     edit("page", "2" if changed == "file" else "1")
     define(version="2" if changed == "command" else "1", day="2" if changed == "param" else "1")
-    assert run() == {"a", "b"}
+    assert "b" in run()
     assert "2" in json.loads(run.out)["page"]
     assert "b ran because `a` changed" in run.messages
+
+
+def test_a_directory_that_an_uncached_step_prepares_costs_no_hit(run):
+    edit("work.py", "def square(): return 4")
+    chain("run = 'mkdir -p out; du -s out'", "python = 'work:square', cache = '1d'", "run = 'date +%N > out/report'")
+    assert [run(), run(), run()] == [{"a", "b", "c"}, {"a", "c"}, {"a", "c"}]
 
 
 @traced

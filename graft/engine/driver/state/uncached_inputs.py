@@ -6,33 +6,49 @@ use: they may differ in every run, as a token does, and so would prevent all hit
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from graft.expressions.result_reads import variable_uses
 from graft.plan.codec import encode_action
 from graft.utilities.caches import cache_by_identity
+from graft.worker.cache.values import digest_of
 from graft.worker.inputs import trees_of
 
 if TYPE_CHECKING:
     from graft.engine.driver.state.values import Values
     from graft.engine.records import Step
     from graft.plan import Node
+    from graft.worker.cache.footprints import Footprint
 
-_INPUT_KINDS: Final = ("read", "script", "function", "tree")
 
-
-def known_inputs(values: Values, node: Node, step: Step) -> object:
-    """Return an uncached step's action, the params that it reads, and the digests of the files that it names."""
+def known_inputs(values: Values, node: Node, step: Step) -> bytes:
+    """Return a digest of an uncached step's action, the params that it reads, and the files that it names."""
     from graft.worker.cache.footprints import decode_footprint
 
-    uses = decode_footprint(step.footprint) or ()
-    files = [use.digest for use in uses if use.kind in _INPUT_KINDS and not use.is_guess]
+    files = _input_digests(decode_footprint(step.footprint) or ())
     params = {}
     if read := _params_read(node):
         declared, stored = values.lookup(step.run, step.scope, step.ordinal).stored_params()
         names = (param.name for param in declared if not param.secret and (param.name in read or None in read))
         params = {name: stored.get(name) for name in names}
-    return encode_action(node.action), params, files
+    return digest_of((encode_action(node.action), params, files))
+
+
+def _input_digests(footprint: Footprint) -> list[bytes]:
+    """Return the digests of a step's inputs, except whole directories: it often prepares those for later outputs."""
+    directories = tuple(
+        f"{use.name}/".removeprefix("./") for use in footprint if use.kind == "listing" and not use.pattern
+    )
+    return [
+        use.digest
+        for use in footprint
+        if not use.is_guess
+        and (
+            use.kind in ("script", "function")
+            or (use.kind == "read" and not use.name.startswith(directories))
+            or (use.kind == "tree" and use.pattern)
+        )
+    ]
 
 
 @cache_by_identity
