@@ -243,6 +243,10 @@ class _HistoryWriter:
         if file.endswith("/2") and file in self._edited:
             # The step itself would remove the file, which is the run's own cleanup.
             return None
+        late_edits = (action.fault.script for action in self.actions if isinstance(action, Command) and action.fault)
+        if any(step.has_gap for step in self._flow.steps) and sum(file in script for script in late_edits) >= 2:
+            # Without a trace, a file that a later step keeps changing is that step's output.
+            return None
         last = self._flow.tasks[-1]
         readers = {task for task in self._flow.tasks if task.source_path in (file, file.rpartition("/")[0])}
         if readers <= self._flow.with_ancestors([last]) - {last}:
