@@ -40,7 +40,8 @@ from graft.use_cases.connections.data_directory import require_data_directory
 from graft.use_cases.connections.location import Location
 from graft.use_cases.explanations.outline import plan_path, walk
 from graft.worker.cache.dependencies import changed_paths
-from graft.worker.cache.footprints import MISSING, Footprint, content_digest
+from graft.worker.cache.footprint_digests import content_digest
+from graft.worker.cache.footprints import MISSING, Footprint
 from graft.worker.files.access import AbandonFlag
 
 RESTORED: Final = "its output files would be restored"

@@ -39,16 +39,8 @@ from graft.use_cases.repairs.unrecorded_files import CLOCK_TICK_MS, changed_by_t
 from graft.worker.cache.dependencies import changed_observations
 from graft.worker.cache.digests import DIGESTS, fresh_digests
 from graft.worker.cache.file_references import FileReference, normalize, with_write_ahead_log
-from graft.worker.cache.footprints import (
-    MISSING,
-    OWN_LOG,
-    FileUse,
-    Record,
-    code_digest,
-    content_digest,
-    decode_footprint,
-    tree_digest,
-)
+from graft.worker.cache.footprint_digests import code_digest, content_digest, tree_digest
+from graft.worker.cache.footprints import MISSING, OWN_LOG, FileUse, Record, decode_footprint
 from graft.worker.cache.imported_modules import target_modules
 from graft.worker.files.access import AbandonFlag
 from graft.worker.files.shared_results import SHARED_BY_DESIGN

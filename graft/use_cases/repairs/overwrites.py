@@ -25,7 +25,8 @@ from graft.use_cases.explanations.outline import plan_path, run_nodes
 from graft.use_cases.repairs.changes import FileChange
 from graft.use_cases.repairs.run_records import RunRecords, off_loop, read_records, step_directories, step_directory
 from graft.worker.cache.file_references import normalize
-from graft.worker.cache.footprints import MISSING, Record, content_digest, decode_footprint
+from graft.worker.cache.footprint_digests import content_digest
+from graft.worker.cache.footprints import MISSING, Record, decode_footprint
 from graft.worker.files.access import AbandonFlag
 from graft.worker.files.left_files import accept_overwrites, find_overwritten
 from graft.worker.files.shared_results import SHARED_BY_DESIGN

@@ -46,7 +46,8 @@ from graft.worker.cache.accesses import state_of
 from graft.worker.cache.digests import DIGESTS
 from graft.worker.cache.file_references import FileReference, normalize, with_write_ahead_log
 from graft.worker.cache.folding import FOLDED
-from graft.worker.cache.footprints import FileUse, Footprint, content_digest
+from graft.worker.cache.footprint_digests import content_digest
+from graft.worker.cache.footprints import FileUse, Footprint
 from graft.worker.cache.rules import State
 from graft.worker.cache.values import METADATA_KINDS, PROJECT, digest_of
 from graft.worker.files.access import AbandonFlag

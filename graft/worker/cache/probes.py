@@ -13,18 +13,19 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import wraps
 from hashlib import blake2b
-from typing import Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import msgspec
 
-from graft.worker.files.access import AbandonFlag
+if TYPE_CHECKING:
+    from graft.worker.files.access import AbandonFlag
 
 DIGEST_BYTES: Final = 16
 
 Answer = tuple[str, tuple[Any, ...], Any]  # the probe's name, its arguments and its result
 
 _probes: Final[dict[str, Callable[..., Any]]] = {}
-_recording: Final = ContextVar[tuple[list[Answer], AbandonFlag] | None]("recording", default=None)
+_recording: Final = ContextVar["tuple[list[Answer], AbandonFlag] | None"]("recording", default=None)
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder().decode
 
@@ -56,7 +57,11 @@ def recording(answers: list[Answer], abandoned: AbandonFlag) -> Iterator[None]:
 
 def abandon_flag() -> AbandonFlag:
     recorded = _recording.get()
-    return AbandonFlag() if recorded is None else recorded[1]
+    if recorded is not None:
+        return recorded[1]
+    from graft.worker.files.access import AbandonFlag
+
+    return AbandonFlag()
 
 
 def encode_answer(name: str, arguments: tuple[Any, ...], result: Any) -> bytes:
