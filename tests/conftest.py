@@ -102,6 +102,14 @@ def _restore_logging():
     root.setLevel(level)
 
 
+@pytest.fixture(autouse=True)
+def _free_expected_leaks(request):
+    """Free the files that a test expects to leave open, since their warnings would fail a later test."""
+    yield
+    if any(marker.args == ("ignore::ResourceWarning",) for marker in request.node.iter_markers("filterwarnings")):
+        gc.collect()
+
+
 @pytest.fixture(autouse=True, scope="module")
 def _unload_flows(tmp_path_factory):
     """Forget the flows that a file's tests have imported, since their modules could shadow those of a later file."""
