@@ -88,10 +88,12 @@ def test_a_copy_is_invalid_once_its_original_is_undone(graft, trip, run, books_a
     Path("card").touch()
     if books_again:
         graft("retry", "a")
+    retry = graft("retry", "b")
     trip(rest=PAY.replace("-e", "-f"))
-    for result in (run("--from", "pay", pays=True), graft("retry", "b"), graft("upgrade", "b", "--to", "flow.toml")):
+    for result in (retry, run("--from", "pay", pays=True), graft("upgrade", "b", "--to", "flow.toml")):
         assert result.code != 0
         assert "book was undone in run a" in result.err
+    trip()
     assert graft("retry", "b", "--from", "book").code == 0
 
 
@@ -112,7 +114,7 @@ def test_undo_blocks_reuse_after_many_later_runs(graft, trip, run):
 
 
 def test_undo_with_different_params_does_not_block_reuse(trip, run):
-    trip(rest=PAY + '[params.who]\ntype = "string"')
+    trip(BOOK + ', env.WHO = "${ params.who }"', PAY + '[params.who]\ntype = "string"')
     run("--who", "ann", pays=True)
     run("--who", "bob", pays=False)
     assert run("--who", "ann", "--only", "pay", pays=True).code == 0
