@@ -212,7 +212,8 @@ def test_a_run_cancelled_by_a_newer_one_does_not_clean_up_in_its_environment(pro
 def test_command_continues_run_in_callers_environment(project, first, code, command):
     project.flow(first)
     project.graft("staging", "run flow.toml --id r --no-wait", code)
-    project.flow()
+    if command.startswith("upgrade"):
+        project.flow()
     project.release()
     with project.owner():
         assert "warning" not in project.graft("staging", command)
