@@ -45,7 +45,9 @@ def test_an_upgrade_cannot_bypass_a_restricted_approval(graft, write, flow):
     assert graft("run", "flow.toml", "--id", "r").code == 3
     for old, new in [("echo 9", "echo 1")] if flow is CONDITIONAL else BYPASSES:
         if old in flow:
-            write("flow.toml", flow.replace(old, new))
+            # The compiler would refuse an approval for which no step waits.
+            audit = '\n[nodes.audit]\nneeds = ["ok"]\nrun = "true"' if old.startswith(SHIP) else ""
+            write("flow.toml", flow.replace(old, new) + audit)
             assert "may not answer ok" in graft("upgrade", "r", "--to", "flow.toml").err, new
     assert not Path("shipped").exists()
 
