@@ -1,7 +1,7 @@
 """What stands in for the key of an uncached step, among the dependencies of the cached steps after it.
 
 An uncached migration can change what a cached test finds in a database. Its result and its output files would be no
-use: they may differ in every run, as a token does, and so would prevent all hits. Its inputs change only with an edit.
+use: they may differ in every run, as a token does, and so would prevent all hits. Its inputs seldom do.
 """
 
 from __future__ import annotations
