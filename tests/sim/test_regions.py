@@ -106,7 +106,7 @@ def test_generated_plans_survive_region_faults(seeds):
     [
         (NO_HOLD, "repeats an effect"),
         pytest.param(
-            ("engine.hooks:_start_hook", "suspects.is_suspect(s, caller)", "False"),
+            ("engine.hooks:_inherit", "suspects.is_suspect(s, caller)", "False"),
             "repeats an effect",
             marks=pytest.mark.release,
         ),
