@@ -10,6 +10,17 @@ from tests.chaos.fleet import free_port
 from tests.support.waiting import until_sync
 
 LOOPBACK = ("--host", "127.0.0.1", "--no-dashboard", "--dashboard-address", "127.0.0.1:0")
+# With `sys.modules["graft"] = None` instead, Python 3.15 cannot format the error, and Dask drops the connection.
+HIDE_GRAFT = """
+import sys
+
+class Hider:
+    def find_spec(name, path, target=None):
+        if name == "graft":
+            raise ModuleNotFoundError("No module named 'graft'", name=name)
+
+sys.meta_path.insert(0, Hider)
+"""
 
 
 class Cluster:
@@ -21,7 +32,7 @@ class Cluster:
         self.log = directory / "dask.log"
 
     def _start(self, role, *arguments, has_graft=True):
-        hide = "" if has_graft else "import sys; sys.modules['graft'] = None; "
+        hide = "" if has_graft else HIDE_GRAFT
         program = f"{hide}from distributed.cli.dask_{role} import main; main()"
         with self.log.open("ab") as log:
             command = [sys.executable, "-c", program, *LOOPBACK, *map(str, arguments)]
