@@ -190,7 +190,7 @@ class Fleet:
         """Kill all processes."""
         for process in self.processes.values():
             if process.child is not None and process.child.poll() is None:
-                os.kill(process.child.pid, signal.SIGKILL)
+                process.child.kill()
                 process.child.wait()
 
     # Queries

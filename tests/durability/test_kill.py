@@ -165,9 +165,9 @@ def torment(tmp_path: Path, flow: str, expected: object, longest: float) -> None
                 output, _ = process.communicate(timeout=rng.uniform(0.05, longest) if kills < KILLS else 120)
                 assert process.returncode == 0, output.decode()  # A refused resume would be repeated for ever.
             except subprocess.TimeoutExpired:
-                os.kill(process.pid, signal.SIGKILL)
+                process.kill()
                 process.communicate()
-                kills += 1
+                kills += process.returncode == -signal.SIGKILL  # It may have ended just before.
             victim.check()
             status = victim.read_status()
             if status is None or status == "running":
@@ -207,7 +207,7 @@ def test_once_only_steps_take_effect_exactly_once(tmp_path: Path) -> None:
         stuck = {f"pay[{batch * BATCH + offset}]" for offset in range(STUCK)}
         until_sync(lambda stuck=stuck: stuck <= victim.lines().keys())  # type: ignore[misc]
         pause_sync(rng.uniform(0, 0.12))
-        os.kill(process.pid, signal.SIGKILL)
+        process.kill()
         process.communicate()
         victim.check()
         process = victim.resume()
