@@ -7,6 +7,7 @@ import json
 import os
 import re
 import shutil
+import sys
 import threading
 from pathlib import Path
 
@@ -103,6 +104,36 @@ def test_a_result_with_the_projects_path_counts_once_the_flow_reads_it(run, monk
     chain("pwd", head=f"name = 'ci'\n{READ}")
     run()
     assert json.loads(run.out) == {"a": os.getcwd()}
+
+
+# Temporary files
+
+TEMPORARY = """
+import tempfile
+def use():
+    with tempfile.{function}(dir={directory!r}) as file:
+        return file.write(b"temporary")
+"""
+
+
+@pytest.mark.parametrize("directory", ["../shared", "work", "."])
+@pytest.mark.parametrize("function", ["NamedTemporaryFile", "TemporaryFile"])
+@pytest.mark.parametrize(
+    "step",
+    [
+        "python = 'temporary:use', cache = '1d'",
+        pytest.param(f"{sys.executable} -IS -c 'exec(open(\"temporary.py\").read()); use()'", marks=traced),
+    ],
+    ids=["function", "command"],
+)
+def test_a_temporary_file_does_not_depend_on_its_neighbours(run, step, function, directory):
+    os.makedirs(directory := os.path.abspath(directory), exist_ok=True)
+    edit("temporary.py", TEMPORARY.format(function=function, directory=directory))
+    chain(step)
+    assert run() == {"a"}
+    edit(f"{directory}/neighbour", "new")
+    assert run() == set(), run.messages
+    assert "warning" not in run.messages
 
 
 # Credentials
