@@ -25,6 +25,7 @@ nox.options.sessions = ["lint", "layers", "types", "pure"]
 
 PYTHON = ["graft", "dsl", "tests", "examples", "fuzz", "docs", "noxfile.py"]
 PYTHONS = ["3.14", "3.15"]
+OLDEST_PYTHON = PYTHONS[0]  # The lowest allowed versions of the dependencies have no wheels for later ones.
 SMOKE = ["tests/transport/test_loop.py", "tests/repository/test_pythons.py"]
 EVERY_TIER = ("-m", "quick or not quick")  # Without a selection, pytest runs only the quick tier.
 DIST = Path("dist")
@@ -142,14 +143,14 @@ def tests(session: nox.Session) -> None:
     session.run("pytest", *EVERY_TIER, *session.posargs)
 
 
-@nox.session
+@nox.session(python=OLDEST_PYTHON, download_python="never")
 def tests_lowest(session: nox.Session) -> None:
     """Run the quick and standard tiers on the lowest allowed versions of the direct dependencies."""
     session.install("--resolution=lowest-direct", "-e", ".[test]")
     session.run("pytest", *(session.posargs or ["-m", "not slow"]))
 
 
-@nox.session
+@nox.session(python=OLDEST_PYTHON, download_python="never")
 def smoke_lowest(session: nox.Session) -> None:
     """Run the smoke tests on the lowest allowed dependency versions, and load the plug-in in pytest 7."""
     session.install("--resolution=lowest-direct", "--upgrade", "-e", ".[test]")
@@ -161,7 +162,7 @@ def smoke_lowest(session: nox.Session) -> None:
     session.run("pytest", "-p", "graft.testing.pytest_plugin", env={"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"})
 
 
-@nox.session
+@nox.session(python=OLDEST_PYTHON, download_python="never")
 def extras_lowest(session: nox.Session) -> None:
     """Run the tests of each extra, with real servers, on the lowest versions that it allows."""
     extras = nox.project.load_toml("tests/release/extras.toml")
