@@ -17,7 +17,8 @@ from graft.engine.state import State
 from graft.ids import StepKey
 from graft.plan import ErrorRecord, Node
 from graft.plan.apps import NO_WORKER, REPLAY
-from graft.statuses import FINALLY_FAILED
+from graft.reasons import parse_reason
+from graft.statuses import FINALLY_FAILED, NOT_UNDONE
 
 Position = tuple[int, ...]  # the run and the ordinals from the root, stable across generations
 ABSENT = ("http.404", "http.410")
@@ -119,6 +120,7 @@ class EffectModel:
         }
 
     def end(self, run: int, status: str, reason: str) -> None:
+        reason = parse_reason(reason).text.removesuffix(f"; {NOT_UNDONE}")  # which a forced failover adds
         if status == "succeeded" or reason == FINALLY_FAILED or run in self.given_up:
             return
         remaining = [

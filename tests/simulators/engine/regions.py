@@ -17,10 +17,9 @@ from graft.engine.commands import Command, ForceFailover, ResumeFirings, SetStan
 from graft.engine.state import State
 from graft.ids import StepKey
 from graft.plan import Node
-from graft.reasons import parse_reason
 from graft.sim.faults import Fault
 from graft.sim.rng import SplitMix, stream
-from graft.statuses import MAY_BE_UNDONE, NOT_UNDONE
+from graft.statuses import MAY_BE_UNDONE
 from tests.simulators.engine.effects import EffectModel, Position
 from tests.simulators.engine.injectors import EVERYTHING
 from tests.simulators.engine.trial import Trial, draw
@@ -50,9 +49,6 @@ class FailoverEffects(EffectModel):
     def forget(self, position: Position) -> None:
         super().forget(position)
         self.lost = {other: name for other, name in self.lost.items() if other[: len(position)] != position}
-
-    def end(self, run: int, status: str, reason: str) -> None:
-        super().end(run, status, parse_reason(reason).text.removesuffix(f"; {NOT_UNDONE}"))
 
     def inherit(self, primary: FailoverEffects, next_run: int) -> None:
         """Record the primary's `once` effects in the runs below `next_run` and in their hooks."""
