@@ -546,10 +546,12 @@ def flat(draw: st.DrawFn) -> tuple[Plan, dict[str, str]]:
 
 def model(plan: Plan, outcomes: dict[str, str]) -> dict[str, str]:
     statuses: dict[str, str] = {}
+    blocking: set[str] = set()  # those that have failed, and the skips that hide a failure
     for node in plan.root.nodes:  # topological order
         needs = [statuses[name] for name in node.needs]
+        is_blocked = not blocking.isdisjoint(node.needs)
         runs = {
-            "none_failed": "failed" not in needs and (not needs or "succeeded" in needs),
+            "none_failed": not is_blocked and (not needs or "succeeded" in needs),
             "all_succeeded": all(status == "succeeded" for status in needs),
             "all_done": True,
             "any_failed": "failed" in needs or not needs,
@@ -557,6 +559,8 @@ def model(plan: Plan, outcomes: dict[str, str]) -> dict[str, str]:
         assert runs.keys() <= set(JOINS), f"graft/plan/joins.py has no rule {runs.keys() - set(JOINS)}"
         assert node.join in runs, f"say in tests/engine/test_properties.py when a node with the join {node.join} runs"
         statuses[node.name] = outcomes[node.name] if runs[node.join] else "skipped"
+        if statuses[node.name] == "failed" or (is_blocked and not runs[node.join] and node.join != "any_failed"):
+            blocking.add(node.name)
     return statuses
 
 
