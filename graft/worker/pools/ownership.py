@@ -106,7 +106,8 @@ class StepPools:
                 for executor in tuple(self.executors):
                     nursery.start_soon(_shut_down, partial(_stop_executor, executor))
                 with trio.move_on_after(grace_seconds):
-                    while self._has_running_jobs():  # noqa: ASYNC110 - a blocking lock cannot be cancelled
+                    # A blocking lock cannot be cancelled.
+                    while self._has_running_jobs() or any(map(_owes_results, tuple(self.scoped))):  # noqa: ASYNC110
                         await trio.sleep(MAX_POLL_SECONDS)
                 for pool in tuple(self.scoped):
                     nursery.start_soon(_close_pool, pool)
@@ -139,6 +140,11 @@ async def close_pools(supervisor: SupervisorClient) -> None:
     for pool, owner in list(_owners.items()):
         if owner.step.supervisor is supervisor:
             await _close_pool(pool)
+
+
+def _owes_results(pool: Any) -> bool:
+    """Return whether a `multiprocessing.Pool` has results to deliver. If it is terminated, their reader hangs."""
+    return getattr(pool, "_state", None) == "RUN" and bool(pool._cache)
 
 
 async def _close_pool(pool: Any) -> None:
