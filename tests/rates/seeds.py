@@ -192,6 +192,10 @@ class History:
         await trio.sleep(1.2 if seconds < 5 else RECONNECT_SECONDS)
         self._oracle.stalls.append(Span(start, now()))
         self._oracle.stuck_functions.append(Span(start, now() + (0 if seconds < 5 else RECOVERY_SECONDS)))
+        # The worker cannot report the failure of an attempt that was running, so the retry has to wait.
+        for job in self._oracle.jobs.values():
+            if any(job.starts[number - 1] <= start <= time for number, time in job.failed_at.items()):
+                job.pauses.append(Span(start, now()))
         if len(workers) == 1:
             self._oracle.outages.append(Span(start, now()))
 
