@@ -24,5 +24,5 @@ def test_the_spread_of_a_twin_is_its_largest_difference_in_either_direction():
 @pytest.mark.release
 def test_starts_are_compared_with_their_targets():
     output = run_benchmark("starts", "--workloads", "many,first,command", "--jobs", "5", "--rounds", "1")
-    for title in ("`enqueue_many`, over a loop", "First enqueue", "One-step `graft run`"):
+    for title in ("`enqueue_many`, over a loop", "Both together", "One-step `graft run`"):
         assert re.search(rf"{title}.*\| (\d+\.\d\d \(target .*spread \d+%\)|not measured)", output), output

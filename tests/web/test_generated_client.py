@@ -73,6 +73,7 @@ SAMPLES = {
     "trigger": "push",
     "app": "shop",
     "queue": "mail",
+    "release": "r1",
 }
 ARGUMENTS = {
     "find_log_lines": {"q": "hello"},
@@ -98,6 +99,7 @@ ARGUMENTS = {
     "pause_run": {"run_id": "paused"},
     "preview_table": {"run_id": "frames", "path": "table"},
     "put_schedule": {"name": "f:acme", "body": {"cron": "0 6 1 1 *"}},
+    "ramp_release": {"body": {"percent": 10}},
     "reject_step": {"run_id": LIVE, "body": {"path": "ask"}},
     "remove_flow": {"name": "talk"},
     "delete_run": {"run_id": FAILED},
