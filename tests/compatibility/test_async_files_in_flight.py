@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from graft.api.json_records import walk_steps
-from tests.compatibility.releases import V0_9_0, open_mixed_fleet
+from tests.compatibility.releases import V0_9_0, V0_10_0, open_mixed_fleet
 from tests.support.forking import graft_command
 from tests.support.waiting import until
 
@@ -57,12 +57,13 @@ async def test_an_async_run_finishes_through_the_upgrade_and_a_drain(program_of,
         await fleet.all_live()
         await fleet.settled()
         await start(old, "old")
-        for member in "abc":
-            await fleet.shut_down(member)
-            fleet.start(member)
-            await fleet.all_live()
-        await fleet.settled()
-        await until(client.raise_version)
+        for program in (program_of(V0_10_0), graft_command()):  # A rolling upgrade cannot skip a release.
+            for member in "abc":
+                await fleet.shut_down(member)
+                fleet.start(member, program)
+                await fleet.all_live()
+            await fleet.settled()
+            await until(client.raise_version)
         view = await finish("old")
         assert view.outputs == {"result": [1, 0]}
         assert "ran without" in view.warnings[0]
