@@ -42,6 +42,11 @@ def use(kind, name):
     if kind == "joblib":
         from joblib import Parallel, delayed
         return Parallel(n_jobs=2)([delayed(job)(name)])
+    if kind == "with_closed":
+        with multiprocessing.Pool(2) as pool:
+            results = pool.map_async(job, [name])
+            pool.close()
+            return results.get()
     if kind.startswith("with"):
         with (multiprocessing.Pool if kind == "with_pool" else ProcessPoolExecutor)(2) as pool:
             return list(pool.map(job, [name]))
@@ -60,7 +65,8 @@ def start(bench, kind, name):
 @pytest.mark.parametrize("place", ["hosted"], indirect=True)
 @long_grace
 @pytest.mark.parametrize(
-    "kind", ["EXECUTOR", "cached", *for_release("joblib", "SPAWNED", "SERVED", "with_pool", "with_executor")]
+    "kind",
+    ["EXECUTOR", "cached", *for_release("joblib", "SPAWNED", "SERVED", "with_pool", "with_closed", "with_executor")],
 )
 async def test_cancellation_and_failure_affect_only_their_step(bench, kind):
     base = bench.base

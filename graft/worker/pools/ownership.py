@@ -144,7 +144,7 @@ async def close_pools(supervisor: SupervisorClient) -> None:
 
 def _owes_results(pool: Any) -> bool:
     """Return whether a `multiprocessing.Pool` has results to deliver. If it is terminated, their reader hangs."""
-    return getattr(pool, "_state", None) == "RUN" and bool(pool._cache)
+    return getattr(pool, "_state", None) in ("RUN", "CLOSE") and bool(pool._cache)
 
 
 async def _close_pool(pool: Any) -> None:
